@@ -21,13 +21,13 @@ import (
 	"time"
 )
 
-// The browser's window, in which the whole of a page has place, and how long it may take from its start to its end.
+// The browser window is large enough for a whole report.
 const (
 	windowWidth, windowHeight = 1200, 2600
 	browserTimeout            = 90 * time.Second
 )
 
-// browser is Chromium's program; the test is skipped where there is none.
+// browser returns the path of Chromium. If it is missing, the test is skipped, or fails in CI.
 func browser(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("chromium")
@@ -40,11 +40,11 @@ func browser(t *testing.T) string {
 	return program
 }
 
-// element is a part of a page, by what it is meant for, and where it is, in pixels.
+// element is a plot or meter on a page, with its position in pixels.
 type element struct {
 	ID  string
 	Box box
-	// Canvases are the plots in it.
+	// Canvases has the positions of the element's uPlot canvases.
 	Canvases []box
 }
 
@@ -54,18 +54,18 @@ func (b box) rectangle() image.Rectangle {
 	return image.Rect(int(b.X), int(b.Y), int(b.X+b.Width), int(b.Y+b.Height))
 }
 
-// renderedPage is what a browser made of a page.
+// renderedPage describes a page as the browser displayed it.
 type renderedPage struct {
-	// console are the lines of its console: a page says nothing unless something is wrong.
+	// console has the console messages. A correct page produces none.
 	console []string
-	// parts are its plots and meters, in the page's order.
+	// parts lists the plots and meters in document order.
 	parts []element
-	// width is how wide all of it is.
+	// width is the width of the content in pixels.
 	width float64
 	image image.Image
 }
 
-// measureScript is added to a page's end: it writes down where its parts are. What is wrong before it does not keep it from running.
+// measureScript is appended to a page to record the positions of its elements. It runs even if an earlier script fails.
 const measureScript = `<script>
 addEventListener("load", () => setTimeout(() => {
   const box = e => { const b = e.getBoundingClientRect(); return {X: b.x, Y: b.y, Width: b.width, Height: b.height}; };
@@ -80,11 +80,11 @@ var (
 	measured = regexp.MustCompile(`data-parts="([^"]*)"`)
 )
 
-// open shows a page to a browser as a file, and returns what it made of it. Nothing of the browser is left then.
+// open renders a page in headless Chromium and waits until all browser processes have exited.
 func open(t *testing.T, page string) *renderedPage {
 	t.Helper()
 	program := browser(t)
-	dir, err := os.MkdirTemp("", "muster-page-") // not t.TempDir: its long names do not fit into the address of a unix socket
+	dir, err := os.MkdirTemp("", "muster-page-") // paths from t.TempDir are too long for a Unix socket address
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func open(t *testing.T, page string) *renderedPage {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err = cmd.Run()
 	if cmd.Process != nil {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // its helpers, where some are left: the directory is theirs too
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // remaining helper processes would still write to the directory
 	}
 	for end := time.Now().Add(5 * time.Second); len(processesWith(t, dir)) > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -151,12 +151,12 @@ func open(t *testing.T, page string) *renderedPage {
 
 func tailOf(b *bytes.Buffer) []byte { return b.Bytes()[max(0, b.Len()-4096):] }
 
-// check is what is not as it has to be on a page: these are its plots, and so many meters.
+// check returns an error unless the page correctly shows the given plots and number of meters.
 func (o *renderedPage) check(plots []string, meters int) error {
 	var all []error
 	add := func(format string, args ...any) { all = append(all, fmt.Errorf(format, args...)) }
 	for _, line := range o.console {
-		add("the console says %s", line)
+		add("console: %s", line)
 	}
 	if o.width > windowWidth {
 		add("it is %v pixels wide", o.width)
@@ -174,9 +174,9 @@ func (o *renderedPage) check(plots []string, meters int) error {
 			add("%s has %d plots", p.ID, len(p.Canvases))
 			continue
 		}
-		// An axis and its numbers are grey. A line across the plot has a pixel in each column at least.
+		// Axes and labels are grey. A data line colours at least one pixel in each column that it crosses.
 		if ink := o.ink(p.Canvases[0].rectangle()); ink.outside || ink.coloured < int(p.Canvases[0].Width)/2 || ink.share < 0.005 || ink.colours < 16 {
-			add("%s is all but blank: %+v", p.ID, ink)
+			add("%s is nearly blank: %+v", p.ID, ink)
 		}
 	}
 	for _, id := range plots {
@@ -190,11 +190,11 @@ func (o *renderedPage) check(plots []string, meters int) error {
 	return errors.Join(all...)
 }
 
-// ink is what is drawn in a part of the picture.
+// ink summarizes the pixels in a region of the screenshot.
 type ink struct {
-	// outside is whether the part is not all in the picture.
+	// outside is true if the region is empty or extends beyond the screenshot.
 	outside bool
-	// colours are how many different ones there are, share is how much is not white, coloured the pixels that are neither that nor grey.
+	// colours counts distinct colours. share is the fraction of non-white pixels. coloured counts pixels that are neither white nor grey.
 	colours  int
 	share    float64
 	coloured int
@@ -220,7 +220,7 @@ func (o *renderedPage) ink(at image.Rectangle) ink {
 	return i
 }
 
-// reports are the pages of all kinds of tests, as the product writes them, with the plots that each has.
+// reports lists every kind of report with its expected plots.
 var reports = []struct {
 	name   string
 	write  func(io.Writer) error
@@ -231,11 +231,11 @@ var reports = []struct {
 	{"closed loop", func(w io.Writer) error { return Report(w, aClosedLoop()) }, []string{"curve", "rate", "cpu", "memory"}, 0},
 	{"failover", func(w io.Writer) error { return ReportFailover(w, aFailoverResult()) }, []string{"ready"}, 5},
 	{"ingest", func(w io.Writer) error { return ReportIngest(w, anIngestResult()) }, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
-	{"given", func(w io.Writer) error { return ReportIngest(w, anExternalIngestResult()) }, []string{"rate", "curve", "watcher"}, 0},
+	{"external", func(w io.Writer) error { return ReportIngest(w, anExternalIngestResult()) }, []string{"rate", "curve", "watcher"}, 0},
 	{"fleet", func(w io.Writer) error { return ReportFleet(w, aFleetResult()) }, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
 }
 
-func TestABrowserShowsEveryReport(t *testing.T) {
+func TestReportsRenderInBrowser(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("it starts browsers")
@@ -253,7 +253,7 @@ func TestABrowserShowsEveryReport(t *testing.T) {
 	}
 }
 
-func TestABrokenReportIsNoticed(t *testing.T) {
+func TestBrowserCheckDetectsBrokenReports(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it starts browsers")
 	}
@@ -264,11 +264,11 @@ func TestABrokenReportIsNoticed(t *testing.T) {
 		old, new string
 		want     []string
 	}{
-		"a script that throws": {aResult(), `plot("lag"`, `throw new Error("no luck"); plot("lag"`, []string{"the console says Uncaught Error: no luck", "lag has 0 plots"}},
-		"plots without data":   {empty, "", "", []string{"curve is all but blank", "memory is all but blank"}},
-		"hidden plots, a picture from elsewhere, a wide table": {
+		"a script that throws": {aResult(), `plot("lag"`, `throw new Error("no luck"); plot("lag"`, []string{"console: Uncaught Error: no luck", "lag has 0 plots"}},
+		"plots without data":   {empty, "", "", []string{"curve is nearly blank", "memory is nearly blank"}},
+		"hidden plots, external image, wide table": {
 			aResult(), "</head>", `<style>canvas { visibility: hidden } table { width: 2000px }</style></head><img src="https://127.0.0.1:1/x.png">`,
-			[]string{"rate is all but blank", "x.png", "pixels wide"},
+			[]string{"rate is nearly blank", "x.png", "pixels wide"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

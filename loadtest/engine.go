@@ -25,46 +25,46 @@ import (
 )
 
 const (
-	// minPeriod is the shortest that the API allows: probes of a closed loop have it.
+	// minPeriod is the shortest probe period that the API allows. A closed loop uses it.
 	minPeriod = 100 * time.Millisecond
-	// probeTimeout is that of every probe: Kubernetes' default.
+	// probeTimeout is the timeout of every probe. It is Kubernetes' default.
 	probeTimeout = time.Second
-	// sampleInterval is how often an engine tells how it goes.
+	// sampleInterval is the time between progress samples.
 	sampleInterval = time.Second
 )
 
-// engineJob is what an engine process is told: a line of JSON on its stdin, whose end ends it.
+// engineJob configures one run of the engine process.
 type engineJob struct {
 	Kind    string
 	Targets int
 	// Period is 0 for a closed loop.
 	Period, Warmup, Duration time.Duration
 	Seed                     uint64
-	// Base is the first probe's address; the others' follow it where it is one of loopback. Port is the port of most, SlowPort
-	// that of the first Slow probes, FailingPort of the next Failing.
+	// Base is the address of the first probe. If it is a loopback address, each further probe uses the next address. The first
+	// Slow probes connect to SlowPort, the next Failing probes to FailingPort, and the rest to Port.
 	Base                        netip.Addr
 	Port, SlowPort, FailingPort int
 	Slow, Failing               int
-	// DataDir is where pods are kept, for exec probes; Supervisor starts one where none is embedded.
+	// DataDir is the runtime's directory for exec probes. Supervisor is the supervisor's command, used if the binary is not embedded.
 	DataDir    string
 	Supervisor []string
-	// Profile is the file that a CPU profile of the window is written to; empty for none.
+	// Profile is an optional output file for a CPU profile of the measurement window.
 	Profile string
 }
 
-// engineMessage is a line that an engine process writes: one of the two.
+// engineMessage is one line of the engine's output. Exactly one field is set.
 type engineMessage struct {
 	Sample *Sample    `json:",omitempty"`
 	Run    *engineRun `json:",omitempty"`
 }
 
-// Sample is how an engine does, told once a second.
+// Sample contains the engine's measurements for about one second.
 type Sample struct {
-	// At is since the engine's start, in seconds; Seconds is what the counts are of.
+	// At is the time since the engine started, and Seconds is the length of the sample. Both are in seconds.
 	At      float64 `json:"at_seconds"`
 	Seconds float64 `json:"seconds"`
 	WarmUp  bool    `json:"warm_up"`
-	// CPU is processor time, in seconds.
+	// CPU is the CPU time in seconds.
 	CPU        float64 `json:"cpu_seconds"`
 	Attempts   int64   `json:"attempts"`
 	Failed     int64   `json:"failed"`
@@ -76,17 +76,17 @@ type Sample struct {
 	Anon       int64   `json:"anon_bytes"`
 }
 
-// engineRun is what one run has measured.
+// engineRun contains the measurements of one run.
 type engineRun struct {
-	// Seconds is how long the window was: 0 where the run ended before it.
+	// Seconds is the length of the measurement window, or 0 if the run was interrupted during the warm-up.
 	Seconds                  float64
 	Complete                 bool
 	Attempts, Failed, Missed int64
-	// TotalAttempts are the attempts from the start to the end of the engine, Connections what its targets have seen of them; negative where
-	// that is unknown.
+	// TotalAttempts includes attempts outside the window. Connections is the number of connections that the targets accepted in
+	// the whole run, or negative if unknown.
 	TotalAttempts, Connections int64
 	CPU, CommandCPU            time.Duration
-	// PodCPU is what supervisors and containers used, the commands among it; negative where that is unknown.
+	// PodCPU is the CPU time of supervisors and containers, including CommandCPU. It is negative if unknown.
 	PodCPU               time.Duration
 	RSS, Anon, AnonEmpty int64
 	Spread               float64
@@ -96,17 +96,17 @@ type engineRun struct {
 
 type quantiles struct{ P50, P99, Max float64 }
 
-// Point is one of a distribution: so many percent of values are at most these, in ms.
+// Point is the latency and the lag at one percentile, in ms.
 type Point struct {
 	Percentile float64 `json:"percentile"`
 	Latency    float64 `json:"latency_ms"`
 	Lag        float64 `json:"lag_ms"`
 }
 
-// RunEngine is the process that probes: it reads its job from in, writes what it measures to out, and returns when it is done or
-// in has ended. It is not for people to call.
+// RunEngine implements the child process that runs the prober. It reads its job from in and writes measurements to out. It
+// returns when the run is complete or in is closed.
 func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: there are pods to take away nevertheless
+	signal.Ignore(syscall.SIGPIPE) // remove the pods even if the parent has exited
 	var j engineJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -132,7 +132,7 @@ func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	return e.run(ctx)
 }
 
-// engine is an agent's probing, and what is counted of it.
+// engine runs the agent's prober and measures it.
 type engine struct {
 	job     *engineJob
 	pods    *execPods
@@ -142,8 +142,8 @@ type engine struct {
 	send  func(engineMessage) error
 }
 
-// rows are the probes: each with a pod, an address and a spec of its own. They are made as they are asked for: what has been
-// handed on is the prober's alone.
+// rows yields the probes, each with a separate pod and spec. It creates them lazily, so that the measured memory includes only
+// the data that the prober retains.
 func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 	j := e.job
 	period := j.Period
@@ -168,7 +168,7 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 					Handler: handler(j.Kind, port, i), Period: period, Timeout: probeTimeout, SuccessThreshold: 1, FailureThreshold: 3,
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"), StartedAt: now, Running: true, Started: true,
-				// An agent's own start spreads probes at once; pods that start together drift apart over ten periods.
+				// Adopted probes are spread over the period immediately. Probes of new pods would take ten periods to spread.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -198,8 +198,8 @@ func handler(kind string, port int32, i int) spec.Handler {
 	return spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}
 }
 
-// run probes for the warm-up and the window, and tells samples and the run. The end of ctx ends it early, with what was
-// measured so far.
+// run probes during the warm-up and the measurement window, and sends the samples and the result. If ctx is canceled, it sends a
+// partial result.
 func (e *engine) run(ctx context.Context) error {
 	j := e.job
 	log := slog.New(slog.DiscardHandler)
@@ -221,7 +221,7 @@ func (e *engine) run(ctx context.Context) error {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = probing.Prober.Run(probes) // nil: only its context ends it
+		_ = probing.Prober.Run(probes) // returns nil when canceled
 	}()
 	defer func() { stop(); <-ended }()
 
@@ -264,7 +264,7 @@ func (e *engine) run(ctx context.Context) error {
 	if after := e.podCPU(context.WithoutCancel(ctx)); pods >= 0 && after >= 0 {
 		r.PodCPU = after - pods
 	}
-	if j.Period > 0 && whole { // attempts that began in time are still to tell so
+	if j.Period > 0 && whole { // wait for attempts that started inside the window
 		sleep(ctx, probeTimeout)
 	}
 	if j.Period > 0 {
@@ -278,7 +278,7 @@ func (e *engine) run(ctx context.Context) error {
 	return e.send(engineMessage{Run: r})
 }
 
-// podCPU is the processor time of the pods so far; negative where it is unknown, or there are none.
+// podCPU returns the total CPU time of the pods. It is negative if it is unknown or there are no pods.
 func (e *engine) podCPU(ctx context.Context) time.Duration {
 	if e.pods == nil {
 		return -1
@@ -286,11 +286,11 @@ func (e *engine) podCPU(ctx context.Context) time.Duration {
 	return e.pods.cpuTime(ctx)
 }
 
-// fill puts what was counted into the run.
+// fill copies the counts and distributions from t to r.
 func (e *engine) fill(r *engineRun, t totals) {
 	r.Attempts, r.Failed, r.Missed, r.CommandCPU = t.attempts, t.failed, t.missed, t.commands
 	latency := t.latency
-	if e.job.Period == 0 { // each place for an attempt would have had another one after the mean
+	if e.job.Period == 0 { // in a closed loop, the expected interval between attempts is the mean latency
 		latency = correctOmission(latency, int64(latency.Mean()))
 	}
 	for _, q := range percentiles {
@@ -300,21 +300,21 @@ func (e *engine) fill(r *engineRun, t totals) {
 	r.Lag = quantiles{ms(t.lag.ValueAtQuantile(50)), ms(t.lag.ValueAtQuantile(99)), ms(t.lag.Max())}
 }
 
-// percentiles are the points of a distribution, in percent.
+// percentiles are the points at which the report plots a distribution.
 var percentiles = []float64{1, 5, 10, 20, 30, 40, 50, 60, 70, 75, 80, 85, 90, 92.5, 95, 96, 97, 98, 99, 99.5, 99.8, 99.9, 99.95, 99.99, 100}
 
-// sampler takes samples.
+// sampler sends periodic samples of a running engine.
 type sampler struct {
 	rec   *recorder
 	send  func(engineMessage) error
 	start time.Time
 	since time.Time
 	cpu   time.Duration
-	// rss and anon are the most that a sample of the window has seen.
+	// rss and anon are the peak values in the measurement window.
 	rss, anon int64
 }
 
-// sampleUntil samples until then, and reports false when ctx ended before, or nobody listens any more.
+// sampleUntil sends samples until the given time. It returns false if ctx is canceled or sending fails.
 func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) bool {
 	for {
 		left := time.Until(then)
@@ -330,7 +330,7 @@ func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) 
 	}
 }
 
-// sample tells of the time since the last one.
+// sample sends the measurements since the previous sample.
 func (w *sampler) sample(warmUp bool) error {
 	now, cpu := time.Now(), selfCPUTime()
 	s := Sample{At: now.Sub(w.start).Seconds(), Seconds: now.Sub(w.since).Seconds(), WarmUp: warmUp, CPU: (cpu - w.cpu).Seconds()}
@@ -341,12 +341,12 @@ func (w *sampler) sample(warmUp bool) error {
 	}
 	w.rec.sample(&s)
 	if s.Seconds < 0.01 {
-		return nil // too short to say anything
+		return nil // too short to be meaningful
 	}
 	return w.send(engineMessage{Sample: &s})
 }
 
-// sleep waits, or returns false when ctx ends.
+// sleep waits for d. It returns false if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// measure runs an engine in a bubble, with attempts that take so long.
+// measure runs an engine with fake time. attempt returns the duration of the n-th attempt.
 func measure(t *testing.T, j engineJob, attempt func(n int) time.Duration) (r *engineRun, samples []Sample) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -43,7 +43,7 @@ func measure(t *testing.T, j engineJob, attempt func(n int) time.Duration) (r *e
 
 func always(d time.Duration) func(int) time.Duration { return func(int) time.Duration { return d } }
 
-func TestAnEngineThatKeepsUpMissesNothingAndHasNoLag(t *testing.T) {
+func TestFastAttemptsHaveNoLagOrMisses(t *testing.T) {
 	j := engineJob{Targets: 50, Period: time.Second, Warmup: 3 * time.Second, Duration: 20 * time.Second}
 	r, samples := measure(t, j, always(5*time.Millisecond))
 	if r.Attempts < 999 || r.Attempts > 1001 || r.Missed != 0 || r.Failed != 0 || r.Lag.Max > 1 || !r.Complete {
@@ -60,7 +60,7 @@ func TestAnEngineThatKeepsUpMissesNothingAndHasNoLag(t *testing.T) {
 	}
 }
 
-func TestAnAttemptLongerThanThePeriodMissesThoseThatItHoldsUp(t *testing.T) {
+func TestAttemptsLongerThanPeriodCauseMisses(t *testing.T) {
 	j := engineJob{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
 	r, _ := measure(t, j, always(2500*time.Millisecond))
 	if r.Attempts < 39 || r.Attempts > 41 || r.Missed < 58 || r.Missed > 62 {
@@ -71,7 +71,7 @@ func TestAnAttemptLongerThanThePeriodMissesThoseThatItHoldsUp(t *testing.T) {
 	}
 }
 
-func TestOneStallIsLagForAllThatWereDueMeanwhile(t *testing.T) {
+func TestStallCountsAsLagForAllDueAttempts(t *testing.T) {
 	j := engineJob{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
 	r, _ := measure(t, j, func(n int) time.Duration {
 		if n == 50 {
@@ -79,7 +79,7 @@ func TestOneStallIsLagForAllThatWereDueMeanwhile(t *testing.T) {
 		}
 		return time.Millisecond
 	})
-	// Nine of the ten that were due meanwhile are missed, and the one after, as the engine drifts back to its phase.
+	// Nine of the ten attempts due during the stall are missed. One more may be missed while the engine returns to its phase.
 	if r.Missed < 9 || r.Missed > 10 || r.Attempts < 89 || r.Attempts > 92 {
 		t.Errorf("%d attempts, %d missed; want 90 and 9 or 10", r.Attempts, r.Missed)
 	}
@@ -88,7 +88,7 @@ func TestOneStallIsLagForAllThatWereDueMeanwhile(t *testing.T) {
 	}
 }
 
-func TestAWindowShorterThanThePeriodHasItsMissesToo(t *testing.T) {
+func TestWindowShorterThanPeriodCountsMisses(t *testing.T) {
 	j := engineJob{Targets: 1, Period: time.Second, Warmup: 10 * time.Second, Duration: 500 * time.Millisecond}
 	missed := int64(0)
 	for phase := range uint64(8) {
@@ -106,14 +106,14 @@ func TestAWindowShorterThanThePeriodHasItsMissesToo(t *testing.T) {
 	}
 }
 
-func TestProbesThatWereNotAskedYetMakeNoSlotFull(t *testing.T) {
+func TestSpreadIgnoresProbesWithoutAttempts(t *testing.T) {
 	j := engineJob{Targets: 1000, Period: 10 * time.Second, Duration: 5 * time.Second}
 	if r, _ := measure(t, j, always(time.Millisecond)); r.Attempts < 400 || r.Spread > 10 {
 		t.Errorf("%d attempts in half a period, %v times the mean in the fullest slot", r.Attempts, r.Spread)
 	}
 }
 
-func TestInAClosedLoopAllAttemptsAreUnderWayAllTheTime(t *testing.T) {
+func TestClosedLoopReachesConcurrencyLimit(t *testing.T) {
 	r, _ := measure(t, engineJob{Targets: 2000, Duration: 10 * time.Second, Warmup: time.Second}, always(100*time.Millisecond))
 	if rate := r.rate(); rate < 2300 || rate > 2600 {
 		t.Errorf("%v attempts a second, want 256 each 100 ms", rate)
@@ -123,7 +123,7 @@ func TestInAClosedLoopAllAttemptsAreUnderWayAllTheTime(t *testing.T) {
 	}
 }
 
-func TestAnEngineThatIsToldToEndTellsWhatItHas(t *testing.T) {
+func TestCanceledEngineSendsPartialResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r *engineRun
 		ctx, cancel := context.WithTimeout(t.Context(), 5500*time.Millisecond)

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// The bounds of a test of failover.
+// Limits of FailoverConfig.
 const (
 	MinFailoverAgents = 3
 	MaxFailoverAgents = 100
@@ -23,29 +23,30 @@ const (
 	MaxFailoverRounds = 100
 )
 
-// LossKinds are the kinds of losses that are made. LossCut takes hosts, as hosts.Possible has it.
+// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see hosts.Possible.
 var LossKinds = []string{LossKill, LossHang, LossCut}
 
-// FailoverConfig is a test of how pods move off nodes that are lost.
+// FailoverConfig configures a FailoverTest.
 type FailoverConfig struct {
-	// Agents is MinFailoverAgents to MaxFailoverAgents.
+	// Agents is the number of nodes, MinFailoverAgents to MaxFailoverAgents.
 	Agents int
-	// Pods are so many of each class, 1 to MaxFailoverPods; 0: as many as agents.
+	// Pods is the number of pods per failover class, 1 to MaxFailoverPods. The default is Agents.
 	Pods int
-	// Rounds of each of Kinds, which are of Losses, 1 to MaxFailoverRounds. No kinds: all that this user can make.
+	// Rounds is the number of rounds per kind of fault, 1 to MaxFailoverRounds. Kinds is a subset of LossKinds, and defaults to
+	// all faults that the current user can inject.
 	Rounds int
 	Kinds  []string
-	// Seed makes other moments and other nodes.
+	// Seed determines which nodes fail, and when.
 	Seed uint64
-	// Argv starts the process that has the cluster; see RunFailoverCluster. WriterArgv is what its pods run; see Write.
+	// Argv is a command that calls RunFailoverCluster. WriterArgv is the pods' command, which calls RunWriter.
 	Argv, WriterArgv []string
-	// Discard takes away all that a cluster in a directory has left, and the directory.
+	// Discard removes the remains of the cluster in dir, including the directory.
 	Discard func(ctx context.Context, dir string) error
-	// TempDir is where the cluster's data is kept; empty: the system's.
+	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
 	TempDir string
 }
 
-// check says what is wrong with the configuration, and puts in what is derived.
+// check validates the configuration and fills in defaults.
 func (c *FailoverConfig) check() error {
 	if c.Pods == 0 {
 		c.Pods = c.Agents
@@ -58,13 +59,13 @@ func (c *FailoverConfig) check() error {
 	}
 	for i, k := range c.Kinds {
 		if !slices.Contains(LossKinds, k) || slices.Contains(c.Kinds[:i], k) {
-			return fmt.Errorf("kinds %s: want each of %s once at most", k, strings.Join(LossKinds, ", "))
+			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
 		}
 	}
 	impossible := hosts.Possible()
 	switch {
 	case impossible != nil && slices.Contains(c.Kinds, LossCut):
-		return fmt.Errorf("kinds %s: each node needs a network of its own: %w", LossCut, impossible)
+		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", LossCut, impossible)
 	case impossible != nil && len(c.Kinds) == 0:
 		c.Kinds = []string{LossKill, LossHang}
 	case len(c.Kinds) == 0:
@@ -74,25 +75,25 @@ func (c *FailoverConfig) check() error {
 		within("rounds", c.Rounds, 1, MaxFailoverRounds))
 }
 
-// FailoverProgress is how a test goes.
+// FailoverProgress describes the current step of a failover test.
 type FailoverProgress struct {
 	Activity string
-	// Round is from 1, of Rounds in all; 0 before the first.
+	// Round counts from 1 to Rounds. It is 0 during setup.
 	Round, Rounds int
 }
 
-// FailoverTest is a test of failover. Make one with NewFailover, and run it once.
+// FailoverTest measures how quickly pods move off lost nodes, in a real cluster on this machine. It can be run only once.
 type FailoverTest struct{ cfg FailoverConfig }
 
-// NewFailover checks the configuration.
+// NewFailover validates cfg and returns the test.
 func NewFailover(cfg FailoverConfig) (*FailoverTest, error) {
 	t := &FailoverTest{cfg: cfg}
 	return t, t.cfg.check()
 }
 
-// Run measures, and tells progress. The end of ctx ends it early: the result then has the rounds so far, or the error is
-// ErrNoData. An error after the first round comes with the result of those before it. When Run returns, nothing that it has started is
-// left; that goes for a caller that is killed too.
+// Run runs the test and calls progress at each step. If ctx is canceled, it returns the completed rounds, or ErrNoData if there
+// are none. After a failure, it returns the completed rounds together with the error. The cluster is always removed, even if the
+// calling process is killed.
 func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress)) (result *FailoverResult, err error) {
 	cfg := &t.cfg
 	machine := thisMachine()
@@ -100,7 +101,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // what a part that was killed has left
+	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // needed if the child was killed
 	p, err := startChild(cfg.Argv, nil)
 	if err != nil {
 		return nil, err
@@ -121,10 +122,10 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	all := cfg.Rounds * len(cfg.Kinds)
 	failed := result.collect(p, all, progress)
 	switch {
-	case ctx.Err() != nil: // it was told to end
+	case ctx.Err() != nil: // an interruption is not a failure
 		failed = nil
 	case errors.Is(failed, io.EOF):
-		failed = fmt.Errorf("the cluster ended early: %w", p.exitError())
+		failed = fmt.Errorf("the cluster exited early: %w", p.exitError())
 	}
 	if len(result.Losses) == 0 {
 		return nil, cmp.Or(failed, ErrNoData)
@@ -135,7 +136,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	return result, failed
 }
 
-// collect takes what the cluster's process tells until it has told of so many losses.
+// collect reads messages from the cluster process until r has the given number of losses.
 func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
 		line, err := p.lines.ReadBytes('\n')
@@ -144,7 +145,7 @@ func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverPro
 			err = json.Unmarshal(line, &s)
 		}
 		if err != nil {
-			return fmt.Errorf("hear from the cluster: %w", err)
+			return fmt.Errorf("read from the cluster: %w", err)
 		}
 		if s.Loss != nil {
 			r.Losses = append(r.Losses, *s.Loss)

@@ -25,27 +25,26 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Times of a test of failover.
 const (
-	// failoverLease is the lease that Machines give their coordinator.
+	// failoverLease is the lease TTL that Machines must configure on the coordinator.
 	failoverLease = 5 * time.Second
-	// readyTimeout is how long all nodes and pods may take to be Ready, moveTimeout how long a lost node's pods may take to be it
-	// elsewhere.
+	// readyTimeout limits the wait for all nodes and pods to be Ready. moveTimeout limits the wait for a lost node's pods to be
+	// Ready on other nodes.
 	readyTimeout = 2 * time.Minute
 	moveTimeout  = time.Minute
-	// podBatchSize are as many of each class as start at a time.
+	// podBatchSize is the number of pods per class that start together.
 	podBatchSize = 5
-	// staleWriteWindow is how long an old instance that was woken with its node is looked out for, once all is Ready.
+	// staleWriteWindow is how long the test waits for writes by old instances after a node has recovered.
 	staleWriteWindow = 500 * time.Millisecond
-	// pollInterval is how often files and what watches have told are looked at.
+	// pollInterval is the time between checks of the journals and the watched state.
 	pollInterval = 10 * time.Millisecond
 )
 
-// Machines is a cluster on this machine, node-1 and so on, whose nodes can be lost.
+// Machines is a local cluster that supports fault injection. Its nodes are named node-1, node-2 and so on.
 type Machines interface {
-	// Start returns, once all nodes are Ready, an admin's connection, which Stop closes.
+	// Start waits until all nodes are Ready and returns an admin connection. Stop closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
-	// Kill, Hang and Cut take a node away. They call first just before anything is done to it. Cut is for nodes with hosts.
+	// Kill, Hang and Cut inject a fault into a node, and call first immediately before the fault. Cut requires simulated hosts.
 	Kill(ctx context.Context, node string, first func()) error
 	Hang(ctx context.Context, node string, first func()) error
 	Cut(ctx context.Context, node string, first func()) error
@@ -53,13 +52,13 @@ type Machines interface {
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
-	// RestartExited starts agents again that have ended by themselves.
+	// RestartExited restarts agents that exited unexpectedly.
 	RestartExited() error
-	// Stop ends everything, also where Start has failed.
+	// Stop shuts the cluster down. It may be called after Start has failed.
 	Stop(ctx context.Context) error
 }
 
-// failoverJob is what the process that has the cluster is told.
+// failoverJob configures the cluster process.
 type failoverJob struct {
 	Dir                  string
 	Agents, Pods, Rounds int
@@ -68,21 +67,21 @@ type failoverJob struct {
 	Writer               []string
 }
 
-// failoverMessage is a line that it writes.
+// failoverMessage is one line of the cluster process's output: either progress or the result of a round.
 type failoverMessage struct {
 	Activity string `json:",omitempty"`
 	Round    int    `json:",omitempty"`
 	Loss     *Loss  `json:",omitempty"`
 }
 
-// needsHosts tells whether nodes need hosts to be lost in these ways.
+// needsHosts reports whether any of the faults requires a simulated host per node.
 func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 
-// RunFailoverCluster is the process that has the cluster and loses its nodes. It ends with in, and takes everything with it, its directory
-// too. It is not for people to call.
+// RunFailoverCluster implements the child process that runs the cluster and injects faults. When the test is complete or in is
+// closed, it stops the cluster and removes its directory.
 func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error), discard func(context.Context, string) error) (err error) {
 	pipe := make(chan os.Signal, 1)
-	// Who listens may be gone: there is a cluster to take away nevertheless. Not ignored, which its processes would inherit.
+	// Survive SIGPIPE, to remove the cluster even if the parent has exited. Child processes would inherit signal.Ignore.
 	signal.Notify(pipe, syscall.SIGPIPE)
 	var j failoverJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
@@ -105,11 +104,11 @@ func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machin
 	}
 	err = f.run(ctx)
 	if err == nil || ctx.Err() != nil {
-		return nil //nolint:nilerr // it was told to end: what it has measured is told
+		return nil //nolint:nilerr // an interruption is not a failure
 	}
 	why := ""
 	if used, unknown := busy(); unknown == nil && used > overloadThreshold {
-		why = fmt.Sprintf("; %.0f%% of the processors' time was used: this machine may be too small, or too busy, for %d agents", 100*used, j.Agents)
+		why = fmt.Sprintf("; CPU usage was %.0f%%, so this machine may be too small or too busy for %d agents", 100*used, j.Agents)
 	}
 	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, log.text())
 }
@@ -133,17 +132,17 @@ func (t *lockedTail) text() string {
 	return string(t.last[max(0, len(t.last)-2048):])
 }
 
-// watchedPod is a pod as watches and its own file tell of it.
+// watchedPod combines a pod's state in the API with its journal.
 type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
-	// bound is when the epoch was first seen, readyAt when it was Ready.
+	// bound is the time at which the current epoch was first seen. readyAt is the time at which the pod became Ready in that epoch.
 	bound, readyAt time.Duration
 	journal        journal
 }
 
-// failover is a test under way.
+// failover is the state of a running failover test.
 type failover struct {
 	job      *failoverJob
 	machines Machines
@@ -151,26 +150,26 @@ type failover struct {
 	conn     *grpc.ClientConn
 
 	mu sync.Mutex
-	// pods are by uid.
+	// pods is keyed by UID.
 	pods  map[string]*watchedPod
 	nodes map[string]*musterv1.Node
-	// lost is the node that is lost, shown when it was first shown not to be Ready; 0: not yet.
+	// lost is the node that fails in this round. detectedAt is the time at which the API first showed it as not Ready, or 0.
 	lost       string
 	detectedAt time.Duration
-	// doubled are the second writers of fenced pods that were told.
+	// doubled counts the overlapping instances of fenced pods that earlier rounds reported.
 	doubled int
 }
 
 func (f *failover) journalDir() string { return filepath.Join(f.job.Dir, "writers") }
 
 func (f *failover) run(ctx context.Context) error {
-	if err := os.Chmod(f.job.Dir, 0o711); err != nil { //nolint:gosec // pods go through it
+	if err := os.Chmod(f.job.Dir, 0o711); err != nil { //nolint:gosec // pods must traverse the directory
 		return err
 	}
 	if err := os.Mkdir(f.journalDir(), 0o777); err != nil { //nolint:gosec // any user's pod may write
 		return err
 	}
-	if err := os.Chmod(f.journalDir(), 0o777); err != nil { //nolint:gosec // whatever the umask
+	if err := os.Chmod(f.journalDir(), 0o777); err != nil { //nolint:gosec // overrides the umask
 		return err
 	}
 	if err := f.send(failoverMessage{Activity: fmt.Sprintf("starting %d agents", f.job.Agents)}); err != nil {
@@ -206,7 +205,7 @@ func (f *failover) measure(ctx context.Context) error {
 			return err
 		}
 	}
-	r := rand.New(rand.NewPCG(f.job.Seed, 0)) //nolint:gosec // it is to be the same each time
+	r := rand.New(rand.NewPCG(f.job.Seed, 0)) //nolint:gosec // must be reproducible
 	round := 0
 	for range f.job.Rounds {
 		for _, kind := range f.job.Kinds {
@@ -223,7 +222,7 @@ func (f *failover) measure(ctx context.Context) error {
 	return nil
 }
 
-// podSpec is what all pods are.
+// podSpec returns the spec that all pods of the test share.
 func (f *failover) podSpec() spec.PodSpec {
 	program := f.job.Writer[0] // mounted because it may be below /tmp, and pods have their own /tmp
 	return spec.PodSpec{
@@ -239,12 +238,12 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods makes more pods of each class, from the first on as many as n in all.
+// createPods increases the number of pods in each failover class from first to n.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
 		Meta: spec.Meta{Namespace: "default", Name: "fast"},
-		Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // within its bounds
+		Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // at most MaxFailoverPods
 	})})
 	if err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
@@ -326,7 +325,7 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 }
 
-// waitFor looks again and again whether cond finds nothing amiss any more.
+// waitFor polls cond, with f.mu held, until it returns an empty string or an error. On timeout, the error includes the last string.
 func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
 	end := time.Now().Add(limit)
 	for {
@@ -341,14 +340,14 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 			if s, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil && s.GetFrozen() {
 				why = "; failover is frozen: " + s.GetFrozenReason()
 			}
-			return fmt.Errorf("%s: not after %v: %s%s", what, limit, pending, why)
+			return fmt.Errorf("wait until %s: timed out after %v: %s%s", what, limit, pending, why)
 		case !sleep(ctx, pollInterval):
 			return ctx.Err()
 		}
 	}
 }
 
-// waitReady waits until all nodes, and so many pods of each class, are Ready, and all that was written is read.
+// waitReady waits until all nodes and the given number of pods per class are Ready, and every pod has written to its journal.
 func (f *failover) waitReady(ctx context.Context, pods int) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
@@ -364,13 +363,13 @@ func (f *failover) waitReady(ctx context.Context, pods int) error {
 			}
 		}
 		if ready < f.job.Agents {
-			pending = append(pending, fmt.Sprintf("%d of %d nodes are", ready, f.job.Agents))
+			pending = append(pending, fmt.Sprintf("%d of %d nodes are Ready", ready, f.job.Agents))
 		}
 		if len(f.pods) != 2*pods {
 			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
 		}
 		for _, p := range f.pods {
-			if len(pending) == 0 { // their files come last, for there may be many
+			if len(pending) == 0 { // reading all journals is expensive, so wait until the other checks pass
 				if err := p.journal.read(); err != nil {
 					return "", err
 				}
@@ -383,7 +382,7 @@ func (f *failover) waitReady(ctx context.Context, pods int) error {
 	})
 }
 
-// pickVictim is a node that has pods of both classes, or else of one.
+// pickVictim returns a random node that has pods. It prefers nodes with pods of both classes.
 func (f *failover) pickVictim(r *rand.Rand) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -403,11 +402,11 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 			nodes = append(nodes, node)
 		}
 	}
-	slices.Sort(nodes) // else the seed would not tell which
+	slices.Sort(nodes) // map order would make the choice irreproducible
 	return nodes[r.IntN(len(nodes))]
 }
 
-// fastWriteInterval has the pods of a node write often, whoever runs them, until seldom is called.
+// speedUpWrites makes the pods of a node write at fastWriteInterval until restore is called, even after they move.
 func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -415,20 +414,20 @@ func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	for _, p := range f.pods {
 		if p.node == node {
 			files = append(files, p.journal.path+fastSuffix)
-			err = errors.Join(err, os.WriteFile(files[len(files)-1], nil, 0o644)) //nolint:gosec // any user's pod may look for it
+			err = errors.Join(err, os.WriteFile(files[len(files)-1], nil, 0o644)) //nolint:gosec // pods may run as any user
 		}
 	}
 	return func() {
 		for _, file := range files {
-			os.Remove(file) // the directory goes with the test
+			os.Remove(file) // on failure, the file is removed with the test's directory
 		}
 	}, err
 }
 
-// round loses a node, follows its pods, and has it back.
+// round injects a fault into one node, measures how its pods move, and then restores the node.
 func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
 	node := f.pickVictim(r)
-	// Renewals come once a second: a loss is at any moment between them.
+	// Agents renew their lease every second. Inject the fault at a random point between two renewals.
 	if !sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
 		return nil, ctx.Err()
 	}
@@ -454,12 +453,12 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		}
 		f.lost, f.detectedAt, begun = node, 0, monotonic()
 	}
-	lose, back := f.machines.Kill, f.machines.Boot
+	lose, undo := f.machines.Kill, f.machines.Boot
 	switch kind {
 	case LossHang:
-		lose, back = f.machines.Hang, f.machines.Wake
+		lose, undo = f.machines.Hang, f.machines.Wake
 	case LossCut:
-		lose, back = f.machines.Cut, f.machines.Heal
+		lose, undo = f.machines.Cut, f.machines.Heal
 	}
 	restore, err := f.speedUpWrites(node)
 	defer restore()
@@ -490,7 +489,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 			}
 		}
 		if f.detectedAt == 0 {
-			pending = append(pending, node+" is shown Ready")
+			pending = append(pending, node+" is still Ready")
 		}
 		return strings.Join(pending, ", "), nil
 	})
@@ -509,13 +508,13 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		loss.Moves = append(loss.Moves, Move{Pod: m.name, Class: m.class, To: m.node, Bound: since(m.bound), Started: since(m.started), Ready: since(m.readyAt)})
 	}
 	f.mu.Unlock()
-	if err := back(node); err != nil {
-		return nil, fmt.Errorf("have %s back: %w", node, err)
+	if err := undo(node); err != nil {
+		return nil, fmt.Errorf("restore %s: %w", node, err)
 	}
 	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
-	// An old instance that was woken has its time to write.
+	// Give old instances on the restored node time to write.
 	if !sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

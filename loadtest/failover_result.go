@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// The kinds of losses, and the classes of pods.
+// Kinds of faults and failover classes, as they appear in results.
 const (
 	LossKill = "kill"
 	LossHang = "hang"
@@ -19,68 +19,67 @@ const (
 	ClassFenced = "fenced"
 )
 
-// overloadThreshold is from which part of the processors' time on figures are those of the machine, not of muster.
+// overloadThreshold is the CPU utilization above which results reflect the machine's limits rather than muster's.
 const overloadThreshold = 0.9
 
-// FailoverResult is what a test has measured: one JSON object, with the same keys always.
+// FailoverResult is the result of a failover test. Its JSON form always has the same keys.
 type FailoverResult struct {
 	// Test is "failover".
 	Test    string  `json:"test"`
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
 	Agents  int     `json:"agents"`
-	// Pods are how many there are of each class.
+	// Pods is the number of pods per failover class.
 	Pods int `json:"pods_per_class"`
-	// Rounds are how many there were to be of each kind of loss.
+	// Rounds is the configured number of rounds per kind of fault.
 	Rounds int     `json:"rounds"`
 	Lease  float64 `json:"lease_seconds"`
 	Seed   uint64  `json:"seed"`
-	// Hosts is whether coordinator and agents had hosts of their own, and not loopback.
+	// Hosts is true if the coordinator and the agents ran on simulated hosts, and false if they shared the loopback interface.
 	Hosts       bool `json:"hosts"`
 	Interrupted bool `json:"interrupted"`
-	// Doubled are single-instance pods that two instances of were seen to write at a time: must be 0.
+	// Doubled counts the cases in which two instances of a fenced pod wrote concurrently. It must be 0.
 	Doubled int `json:"doubled_writers"`
-	// Overlapped are moves of fast pods of which an older instance wrote when the new one had begun, as it may: it was woken, or
-	// started anew by a node that was back.
+	// Overlapped counts the moves of fast pods in which an old instance wrote after the new one had started. The fast class allows this.
 	Overlapped int              `json:"overlapped_fast"`
 	Figures    []FailoverFigure `json:"figures"`
 	Losses     []Loss           `json:"losses"`
 }
 
-// FailoverFigure is how long pods of a class took after losses of a kind, always from the loss on.
+// FailoverFigure summarizes the moves for one kind of fault and one failover class. Times are measured from the fault.
 type FailoverFigure struct {
 	Kind  string `json:"kind"`
 	Class string `json:"class"`
 	Moves int    `json:"moves"`
-	// Detected is until the node was shown not to be Ready, Bound until the new binding was, Started until the new instance's own
-	// first write, Ready until it was shown to be Ready.
+	// Detected, Bound and Ready are the times until the API showed the node's loss, the new binding and the Ready pod. Started is
+	// the time until the new instance's first write.
 	Detected Quantiles `json:"shown"`
 	Bound    Quantiles `json:"bound"`
 	Started  Quantiles `json:"started"`
 	Ready    Quantiles `json:"ready"`
 }
 
-// Quantiles are of ms; null where nothing was measured.
+// Quantiles summarizes durations in ms. The fields are nil if nothing was measured.
 type Quantiles struct {
 	P50 *float64 `json:"p50_ms"`
 	P95 *float64 `json:"p95_ms"`
 	Max *float64 `json:"max_ms"`
 }
 
-// Loss is one round.
+// Loss is the result of one round, in which one node fails.
 type Loss struct {
 	Kind string `json:"kind"`
 	Node string `json:"node"`
-	// Detected is in ms from the loss on.
+	// Detected is the time from the fault until the API showed the node as not Ready, in ms.
 	Detected float64 `json:"shown_ms"`
-	// Doubled are single-instance pods, whether they moved or not, that two instances of were seen to write at a time.
+	// Doubled counts the cases in which two instances of a fenced pod wrote concurrently. It includes pods that did not move.
 	Doubled int `json:"doubled_writers"`
-	// Busy is the part of the processors' time that was used, by anybody, until the pods ran elsewhere: 0 to 1.
+	// Busy is the machine's CPU utilization while the pods moved, from 0 to 1.
 	Busy  float64 `json:"busy"`
 	Moves []Move  `json:"moves"`
 }
 
-// Move is what became of a pod of the lost node, in ms from the loss on.
+// Move describes the failover of one pod. Times are in ms since the fault.
 type Move struct {
 	Pod     string  `json:"pod"`
 	Class   string  `json:"class"`
@@ -88,11 +87,11 @@ type Move struct {
 	Bound   float64 `json:"bound_ms"`
 	Started float64 `json:"started_ms"`
 	Ready   float64 `json:"ready_ms"`
-	// Doubled is whether an older instance wrote when the new one had begun, until all was Ready and the node back.
+	// Doubled is true if an old instance wrote after the new one had started, at any time in the round.
 	Doubled bool `json:"doubled"`
 }
 
-// nearestRanks takes the nearest rank, so that each is a value that was measured.
+// nearestRanks computes quantiles with the nearest-rank method, so each quantile is a measured value.
 func nearestRanks(values []float64) Quantiles {
 	if len(values) == 0 {
 		return Quantiles{}
@@ -105,7 +104,7 @@ func nearestRanks(values []float64) Quantiles {
 	return Quantiles{at(0.5), at(0.95), at(1)}
 }
 
-// summarize works the figures out of the losses.
+// summarize computes the totals and r.Figures from r.Losses.
 func (r *FailoverResult) summarize(kinds []string) {
 	for _, l := range r.Losses {
 		r.Doubled += l.Doubled
@@ -117,18 +116,18 @@ func (r *FailoverResult) summarize(kinds []string) {
 				if l.Kind != kind {
 					continue
 				}
-				any := false
+				moved := false
 				for _, m := range l.Moves {
 					if m.Class != class {
 						continue
 					}
-					any = true
+					moved = true
 					bound, started, ready = append(bound, m.Bound), append(started, m.Started), append(ready, m.Ready)
 					if m.Doubled && class == ClassFast {
 						r.Overlapped++
 					}
 				}
-				if any {
+				if moved {
 					shown = append(shown, l.Detected)
 				}
 			}
@@ -144,24 +143,24 @@ func (q Quantiles) text() string {
 	return fmt.Sprintf("%.2fs %.2fs %.2fs", *q.P50/1000, *q.P95/1000, *q.Max/1000)
 }
 
-// Table is the result for people: rows of cells, the header first.
+// Table returns the summary as rows of cells. The first row is the header.
 func (r *FailoverResult) Table() [][]string {
-	rows := [][]string{{"LOSS", "CLASS", "MOVES", "SHOWN P50 P95 MAX", "BOUND P50 P95 MAX", "STARTED P50 P95 MAX", "READY P50 P95 MAX"}}
+	rows := [][]string{{"FAULT", "CLASS", "MOVES", "DETECTED P50 P95 MAX", "BOUND P50 P95 MAX", "STARTED P50 P95 MAX", "READY P50 P95 MAX"}}
 	for _, f := range r.Figures {
 		rows = append(rows, []string{f.Kind, f.Class, strconv.Itoa(f.Moves), f.Detected.text(), f.Bound.text(), f.Started.text(), f.Ready.text()})
 	}
 	return rows
 }
 
-// Notes are lines below the table.
+// Notes returns the text to print below the table.
 func (r *FailoverResult) Notes() string {
 	var b strings.Builder
 	where := "on loopback"
 	if r.Hosts {
-		where = "each on a host of its own"
+		where = "on separate hosts"
 	}
-	fmt.Fprintf(&b, "all from the loss on; %d agents %s, %d pods of each class, %d rounds of each kind, lease %gs, seed %d\n", r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
-	fmt.Fprintf(&b, "writers doubled: %d of single-instance pods (must be 0); fast pods that ran twice for a moment, as they may: %d\n", r.Doubled, r.Overlapped)
+	fmt.Fprintf(&b, "times are since the fault; %d agents %s, %d pods per class, %d rounds per fault, lease %gs, seed %d\n", r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
+	fmt.Fprintf(&b, "concurrent instances: %d of fenced pods (must be 0), %d of fast pods (allowed)\n", r.Doubled, r.Overlapped)
 	busy := 0
 	for _, l := range r.Losses {
 		if l.Busy > overloadThreshold {
@@ -169,8 +168,8 @@ func (r *FailoverResult) Notes() string {
 		}
 	}
 	if busy > 0 {
-		fmt.Fprintf(&b, "this machine was too busy: in %d of %d rounds more than %.0f%% of its processors' time was used while pods moved, and muster waited\n"+
-			"for processors; see it with fewer agents\n", busy, len(r.Losses), 100*overloadThreshold)
+		fmt.Fprintf(&b, "this machine was too busy: in %d of %d rounds, CPU usage was above %.0f%% while pods moved\n"+
+			"use fewer agents for accurate times\n", busy, len(r.Losses), 100*overloadThreshold)
 	}
 	if r.Interrupted {
 		fmt.Fprintln(&b, "ended early")
@@ -181,7 +180,7 @@ func (r *FailoverResult) Notes() string {
 	return b.String()
 }
 
-// ReportFailover writes a result of failover as Report writes another's.
+// ReportFailover writes the result of a failover test as a self-contained HTML page.
 func ReportFailover(w io.Writer, r *FailoverResult) error {
 	longest := 1.0
 	for _, l := range r.Losses {

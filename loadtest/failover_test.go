@@ -13,15 +13,15 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-func TestWritersThatTakeTurnsAreNotDoubledAndThoseThatInterleaveAre(t *testing.T) {
+func TestDetectsOverlappingInstances(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		lines []journalEntry
-		// began are instances, double how many wrote beside another.
+		// began lists the expected instances, and double is the number that overlap.
 		began  []uint64
 		double int
 	}{
-		{"nobody", nil, nil, 0},
+		{"empty", nil, nil, 0},
 		{"one", []journalEntry{{1, 7, 0}, {1, 7, 1}}, []uint64{7}, 0},
 		{"one after the other", []journalEntry{{1, 7, 0}, {2, 8, 1}, {2, 8, 2}}, []uint64{7, 8}, 0},
 		{"restarted in its place", []journalEntry{{1, 7, 0}, {1, 8, 1}}, []uint64{7, 8}, 0},
@@ -44,7 +44,7 @@ func TestWritersThatTakeTurnsAreNotDoubledAndThoseThatInterleaveAre(t *testing.T
 	}
 }
 
-func TestAJournalTakesWholeLinesOnceAndRefusesOthers(t *testing.T) {
+func TestJournalReadsCompleteLinesAndRejectsMalformedOnes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pod")
 	j := journal{path: path}
 	write := func(text string) error {
@@ -70,23 +70,23 @@ func TestAJournalTakesWholeLinesOnceAndRefusesOthers(t *testing.T) {
 		}
 	}
 	if err := write("junk\n"); err == nil {
-		t.Error("junk is taken")
+		t.Error("a malformed line was accepted")
 	}
 	j.offset = 0
 	if err := os.WriteFile(path, []byte(strings.Repeat("x", 1<<17)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := j.read(); err == nil {
-		t.Error("a line without an end is taken")
+		t.Error("an overlong line was accepted")
 	}
 }
 
-func TestAPodWritesOftenWhileItIsToldTo(t *testing.T) {
+func TestMarkerFileSpeedsUpWriter(t *testing.T) {
 	j := journal{path: filepath.Join(t.TempDir(), "pod")}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- RunWriter(ctx, filepath.Dir(j.path), "pod", "1") }()
-	// pause is between the next two lines.
+	// pause returns the time between the next two journal entries.
 	pause := func() time.Duration {
 		for from := j.last.at; ; time.Sleep(time.Millisecond) {
 			if err := j.read(); err != nil {
@@ -115,11 +115,11 @@ func TestAPodWritesOftenWhileItIsToldTo(t *testing.T) {
 	}
 }
 
-func TestNodesAreLostInEveryWayThatThisUserCanMake(t *testing.T) {
+func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 	cfg := FailoverConfig{Agents: 3, Rounds: 1}
 	all, err := cfg, hosts.Possible()
 	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
-		t.Errorf("%v, kinds %v, where hosts are: %v", problem, all.Kinds, err)
+		t.Errorf("%v, kinds %v, hosts.Possible: %v", problem, all.Kinds, err)
 	}
 	cfg.Kinds = []string{LossCut}
 	if problem := cfg.check(); !errors.Is(problem, err) {
@@ -127,18 +127,18 @@ func TestNodesAreLostInEveryWayThatThisUserCanMake(t *testing.T) {
 	}
 }
 
-func TestATestOnABusyMachineSaysSo(t *testing.T) {
+func TestFailoverNotesWarnAboutBusyMachine(t *testing.T) {
 	r := FailoverResult{Losses: []Loss{{Busy: 0.5}, {Busy: 0.95}}}
 	if got := r.Notes(); !strings.Contains(got, "in 1 of 2 rounds") {
-		t.Errorf("it says %s", got)
+		t.Errorf("notes: %s", got)
 	}
 	r.Losses = r.Losses[:1]
 	if got := r.Notes(); strings.Contains(got, "busy") {
-		t.Errorf("it says %s", got)
+		t.Errorf("notes: %s", got)
 	}
 }
 
-func TestFiguresAreOfTheMovesOfTheirKindAndClassOnly(t *testing.T) {
+func TestFiguresAreGroupedByFaultAndClass(t *testing.T) {
 	r := &FailoverResult{Losses: []Loss{
 		{Kind: LossKill, Detected: 100, Moves: []Move{
 			{Class: ClassFast, Bound: 1, Started: 2, Ready: 3, Doubled: true}, {Class: ClassFast, Bound: 5, Started: 6, Ready: 7},
@@ -175,7 +175,7 @@ func TestFiguresAreOfTheMovesOfTheirKindAndClassOnly(t *testing.T) {
 	}
 }
 
-func TestRanksAreValuesThatWereMeasured(t *testing.T) {
+func TestNearestRanks(t *testing.T) {
 	var values []float64
 	for v := 20.0; v >= 1; v-- {
 		values = append(values, v)

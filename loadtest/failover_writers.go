@@ -16,28 +16,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pod of a test of failover writes every slowWriteInterval, and every fastWriteInterval from when its node is about to be lost until all is well
-// again: an instance that lives on for less than that beside the next one may go unseen. Many that write often would take the
-// processors from what is measured.
+// Pods normally write to their journal at the slow interval, to save CPU. Pods on the failing node use the fast interval during
+// the round. The test may miss an overlap of two instances that is shorter than the interval.
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
-	// fastSuffix ends the name of the file that tells a pod to write often, beside its own.
+	// fastSuffix is appended to a journal's path to name a marker file. The pod uses the fast interval while that file exists.
 	fastSuffix = ".often"
 )
 
-// monotonic is the clock that all processes of this machine share.
+// monotonic reads CLOCK_MONOTONIC, which is comparable across the processes of a machine.
 func monotonic() time.Duration {
 	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts) // it is always there
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts) // this clock always exists
 	return time.Duration(ts.Nano())
 }
 
-// RunWriter is what a pod of a test of failover does until ctx ends: it appends a line to the file of its uid in dir again and again,
-// with its epoch, the instance, and the time. It is not for people to call.
+// RunWriter is the program of the pods in a failover test. Until ctx is canceled, it periodically appends the epoch, a random
+// instance ID and the time to the pod's journal, the file dir/uid.
 func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	if filepath.Base(uid) != uid || uid == "." {
-		return fmt.Errorf("uid %q: this is no pod of a load test", uid)
+		return fmt.Errorf("uid %q: this command only runs in the pods of a load test", uid)
 	}
 	n, err := strconv.ParseInt(epoch, 10, 64)
 	if err != nil {
@@ -49,7 +48,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	}
 	defer f.Close()
 	for instance := rand.Uint64(); ; {
-		// One write of a few bytes: the order of the lines is that of the writes.
+		// A small append is atomic, so the journal has the lines of all instances in the order of writing.
 		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, monotonic()); err != nil {
 			return err
 		}
@@ -63,7 +62,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	}
 }
 
-// journalEntry is a line.
+// journalEntry is one line of a pod's journal.
 type journalEntry struct {
 	epoch    int64
 	instance uint64
@@ -86,16 +85,16 @@ func parseWritten(line []byte) (w journalEntry, err error) {
 	return w, err
 }
 
-// overlapDetector tells from the lines of one pod's instances whether ever two of them were there at a time.
+// overlapDetector uses a pod's journal entries to find instances that ran concurrently.
 type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// began is the first line of each instance that was not told yet.
+	// began collects the first entry of each instance. The caller clears it after reading.
 	began []journalEntry
 }
 
-// add takes the next line. An instance that writes after another one has begun, or with an older epoch, was a second writer.
+// add processes the next entry. An instance overlaps if it writes after a later instance has started, or with an outdated epoch.
 func (w *overlapDetector) add(l journalEntry) {
 	if w.seen == nil {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
@@ -114,14 +113,14 @@ func (w *overlapDetector) add(l journalEntry) {
 	}
 }
 
-// journal follows the file of one pod.
+// journal incrementally reads the file that all instances of a pod append to.
 type journal struct {
 	path   string
 	offset int64
 	overlapDetector
 }
 
-// read takes what has been written since the last time. A line that is not whole yet waits.
+// read processes the lines appended since the last call. It leaves an incomplete line for the next call.
 func (j *journal) read() error {
 	f, err := os.Open(j.path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -150,7 +149,7 @@ func (j *journal) read() error {
 			return err
 		}
 		if end == 0 {
-			return fmt.Errorf("read %s: a line without an end", j.path)
+			return fmt.Errorf("read %s: line too long", j.path)
 		}
 	}
 }

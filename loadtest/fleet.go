@@ -33,88 +33,87 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// fleetJob is what the process of simulated agents is told, as an engine is its job.
+// fleetJob configures the process that runs the simulated agents.
 type fleetJob struct {
-	// Config is an admin's client config; Coordinator the coordinator's process. Given is a coordinator that is not the test's own, which
-	// the agents leave as they found it.
+	// Config is the path of an admin's client config, and CoordinatorPID identifies the process to measure. External replaces
+	// both if the test did not start the coordinator.
 	Config         string
 	CoordinatorPID int
 	External       *clientconfig.Context
-	// Agents have Pods pods each, and those Probes probes, 1 to 3.
+	// Pods is per agent, and Probes (1 to 3) is per pod.
 	Agents, Pods, Probes     int
 	Period, Warmup, Duration time.Duration
-	// LeaseTTL is the coordinator's, and Guard where the guards of all nodes are asked: not in the process of the agents, as each is one
-	// of its own that has little to do. Both are unset for a given coordinator, which may be on another machine.
+	// LeaseTTL is the coordinator's lease TTL, and Guard is the address of the fake guard. The guard runs in the parent process,
+	// so that busy agents don't delay it. Both fields are unset for an external coordinator.
 	LeaseTTL time.Duration
 	Guard    string
 	Runs     int
 	Seed     uint64
-	// Churn and Restart come after the runs: pods replaced and connections cut for Duration, and the coordinator killed.
+	// Churn and Restart enable the phases that follow the steady-state runs; see fleet.churn and fleet.restart.
 	Churn, Restart bool
 }
 
-// fleetUpdate is what it is told besides, after a kill: the coordinator's new process, once it serves, and that a watcher has seen every
-// verdict right again.
+// fleetUpdate is a message to the agents' process during the restart phase. It has either the new coordinator's PID, or
+// Recovered, which means that a watcher has received all verdicts again.
 type fleetUpdate struct {
 	CoordinatorPID int  `json:",omitempty"`
 	Recovered      bool `json:",omitempty"`
 }
 
-// fleetMessage is a line that it writes: one of these.
+// fleetMessage is one line of output from the agents' process. Exactly one field is set.
 type fleetMessage struct {
-	// Activity says what goes on before anything is measured.
+	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External is said of a given coordinator, Refused instead of that when there can be no test with it.
+	// External describes the external coordinator. Refused is sent instead, with the reason, if the test can't use that coordinator.
 	External *ExternalCoordinator `json:",omitempty"`
 	Refused  string               `json:",omitempty"`
 	Sample   *IngestSample        `json:",omitempty"`
 	Run      *ingestRun           `json:",omitempty"`
-	// Churned is what came of it, Kill asks for the coordinator's end by force and its restart, and Restarted is what came of that.
+	// Churned and Restarted are the results of those phases. Kill requests that the parent kill and restart the coordinator.
 	Churned   *churnStats   `json:",omitempty"`
 	Kill      bool          `json:",omitempty"`
 	Restarted *restartStats `json:",omitempty"`
 }
 
-// IngestSample is how a coordinator does, told once a second.
+// IngestSample contains measurements of the coordinator for about one second.
 type IngestSample struct {
-	// Offered are results that the agents had in Seconds, CPU is what the coordinator used in them, in seconds; it and RSS are negative
-	// where they are unknown.
+	// Offered is the number of results that the agents produced. Seconds is the length of the sample. CPU (in seconds) and RSS
+	// are the coordinator's usage, or negative if unknown.
 	Offered, Seconds, CPU float64
 	RSS                   int64
 	WarmUp                bool
-	// Changes are the changes of a verdict that a watching client was told of in them, WatcherP50 and WatcherMax how long that took,
-	// in ms.
+	// Changes is the number of verdict changes that reached the watcher. WatcherP50 and WatcherMax are their latency in ms.
 	Changes                int64
 	WatcherP50, WatcherMax float64
-	// At is since the first sample, in seconds, Phase what went on, Run which run, from 1, was measured; 0: none.
+	// At is the time since the first sample, in seconds. Run counts from 1, and is 0 outside the measuring phase.
 	At    float64
 	Phase string
 	Run   int
 }
 
-// ingestRun is what one run has measured. CPU, RSS and Anon are negative where they are unknown.
+// ingestRun contains the measurements of one run. CPU, RSS and Anon are negative if unknown.
 type ingestRun struct {
 	Seconds           float64
 	Offered, Ingested int64
 	CPU               time.Duration
-	// CPUSeconds is how long CPU was measured.
+	// CPUSeconds is the elapsed time over which CPU was measured.
 	CPUSeconds float64
 	RSS, Anon  int64
-	// Writes are the store's revisions.
+	// Writes is the increase of the store's revision.
 	Writes  int64
 	Watcher watcherTimes
 }
 
-// coordinatorJob is what a coordinator of a test is told. Listen is where it serves; port 0: a free one.
+// coordinatorJob configures the coordinator process. Port 0 in Listen selects a free port.
 type coordinatorJob struct {
 	Dir, Listen string
 	LeaseTTL    time.Duration
 }
 
-// RunCoordinator is the process that takes results in: a coordinator in a directory of its own, which the first line of in names,
-// and which goes with it; heap is its Config.Heap. It writes a line once it serves, and ends with in. It is not for people to call.
+// RunCoordinator implements the child process that runs the coordinator under test. It reads its job from in and writes one line
+// to out when the coordinator is serving. When in is closed, it stops the coordinator and removes the data directory.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
-	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: there is a directory to take away nevertheless
+	signal.Ignore(syscall.SIGPIPE) // remove the directory even if the parent has exited
 	var j coordinatorJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -143,8 +142,8 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	return errors.Join(g.Wait(), os.RemoveAll(dir))
 }
 
-// readJob reads what a part is told, one line of JSON, and returns a context that ends with in, and what else is said: one line is
-// kept until somebody reads it, and those that come meanwhile are dropped.
+// readJob decodes the first line of a child's input. It returns a context that is canceled when in is closed, and a channel with
+// further lines. The channel buffers one line, and drops new lines while it is full.
 func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	line, err := lines.ReadBytes('\n')
@@ -156,7 +155,7 @@ func readJob(ctx context.Context, in io.Reader, into any) (context.Context, cont
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	more := make(chan []byte, 1)
-	go func() { // ends with the process: a read of stdin can't be ended
+	go func() { // may run until the process exits, because a read of stdin can't be canceled
 		defer cancel()
 		for {
 			line, err := lines.ReadBytes('\n')
@@ -165,23 +164,22 @@ func readJob(ctx context.Context, in io.Reader, into any) (context.Context, cont
 			}
 			select {
 			case more <- line:
-			default: // nobody asked
+			default:
 			}
 		}
 	}()
 	return ctx, cancel, more, nil
 }
 
-// agentsGCPercent lets the heap of all simulated agents grow to five times of what is alive: they share the processors with the coordinator,
-// and real agents collect their garbage elsewhere.
+// agentsGCPercent is GOGC for the simulated agents. It is high because, unlike real agents, they share CPUs with the coordinator.
 const agentsGCPercent = 400
 
-// pauseGC has none collected until release is called, unless it fills a third of the machine: collecting that of 5,000 agents makes their
-// renewals late by a second, and a steady fleet would write that nodes are unreachable.
+// pauseGC disables garbage collection until release is called. A memory limit of at least a third of the machine still applies.
+// With 5,000 agents, a collection delays renewals by a second, and the coordinator would mark nodes as unreachable.
 func pauseGC() (release func()) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	was := debug.SetMemoryLimit(max(int64(m.Sys)*2, thisMachine().MemoryBytes/3)) //nolint:gosec // no machine has that much
+	was := debug.SetMemoryLimit(max(int64(m.Sys)*2, thisMachine().MemoryBytes/3)) //nolint:gosec // memory sizes fit in int64
 	debug.SetGCPercent(-1)
 	return func() {
 		debug.SetGCPercent(agentsGCPercent)
@@ -189,9 +187,9 @@ func pauseGC() (release func()) {
 	}
 }
 
-// RunAgents is the process of the simulated agents. It is not for people to call.
+// RunAgents implements the child process that runs the simulated agents. It reads its job from in and writes measurements to out.
 func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: a given coordinator is left as it was nevertheless
+	signal.Ignore(syscall.SIGPIPE) // clean up an external coordinator even if the parent has exited
 	var j fleetJob
 	ctx, cancel, more, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -202,7 +200,7 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	enc := json.NewEncoder(out)
 	f := &fleet{job: &j, label: rand.Text(), updates: more, send: func(s fleetMessage) error { return enc.Encode(s) }}
 	err = f.run(ctx)
-	if ctx.Err() != nil { // it was told to end: what it has measured is told
+	if ctx.Err() != nil { // an interruption is not a failure
 		err = nil
 	}
 	switch {
@@ -215,7 +213,7 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	return err
 }
 
-// close ends the agents' sessions.
+// close closes all agent sessions and the admin connection.
 func (f *fleet) close() {
 	all := slices.Concat(f.agents, f.lost)
 	for _, a := range all {
@@ -231,13 +229,13 @@ func (f *fleet) close() {
 	}
 }
 
-// fleet is a coordinator's simulated agents.
+// fleet runs the simulated agents and measures their coordinator.
 type fleet struct {
 	job     *fleetJob
 	updates <-chan []byte
 	watcher *watcher
 	unwatch context.CancelFunc
-	// changing are the probes whose verdicts change, by agent; they have no results.
+	// changing has the probes whose verdicts the test toggles, at most one per agent. They produce no attempts.
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
@@ -245,21 +243,22 @@ type fleet struct {
 	conn           *grpc.ClientConn
 	target         clientconfig.Context
 	agents         []*simulatedAgent
-	// lost are those that were.
+	// lost contains the agents that loseNodes has disconnected.
 	lost []*simulatedAgent
-	// label is what simulatedLabel is on the nodes and pods: another one in each test.
+	// label is this test's random value for simulatedLabel.
 	label string
-	// tokens are those that the test has made.
+	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
-	// metrics are a given coordinator's; nil: unknown. met is whether what it has with the test's names is the test's.
+	// metrics reads an external coordinator's metrics, and is nil if they are unavailable. needsCleanup is set after
+	// checkExternal has found no name conflicts, so cleanUp can't delete another test's objects.
 	metrics      *metricsClient
 	needsCleanup bool
 	offered      atomic.Int64
-	// backgroundRate is how many results a second a given coordinator has of agents that are not the test's.
+	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
 	backgroundRate float64
 }
 
-// run joins the agents, gives them their pods, and measures.
+// run joins the agents, creates their pods, and runs all phases of the test.
 func (f *fleet) run(ctx context.Context) error {
 	if err := f.dial(); err != nil {
 		return err
@@ -319,7 +318,7 @@ func (f *fleet) run(ctx context.Context) error {
 			})
 		}
 		release := func() {}
-		if f.job.Churn { // a fleet, which is steady before that
+		if f.job.Churn { // the fleet test requires a steady state without store writes
 			release = pauseGC()
 		}
 		if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
@@ -348,7 +347,7 @@ func (f *fleet) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// dial connects to the coordinator as its admin.
+// dial connects to the coordinator as an admin.
 func (f *fleet) dial() (err error) {
 	if f.job.External != nil {
 		f.target = *f.job.External
@@ -365,13 +364,12 @@ func (f *fleet) dial() (err error) {
 	return err
 }
 
-// testNamespace has the pods.
+// testNamespace is the namespace of the test's pods.
 const testNamespace = "loadtest"
 
-// nodeName is an agent's.
 func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
 
-// join gets each agent its certificate, as a node that comes with a token does.
+// join obtains a certificate for each agent with a join token, like a real node.
 func (f *fleet) join(ctx context.Context) error {
 	for from := 0; from < f.job.Agents; from += maxTokenUses {
 		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
@@ -381,7 +379,7 @@ func (f *fleet) join(ctx context.Context) error {
 	return nil
 }
 
-// maxTokenUses are the most that one token has.
+// maxTokenUses is the API's limit on the uses of one token.
 const maxTokenUses = 1000
 
 func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
@@ -407,7 +405,7 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	defer conn.Close()
 	for i := from; i < to; i++ {
 		if i > 0 && i%100 == 0 {
-			if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents: %d have", f.job.Agents, i)}); err != nil {
+			if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents: %d done", f.job.Agents, i)}); err != nil {
 				return err
 			}
 		}
@@ -437,7 +435,7 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	return nil
 }
 
-// pod is one of the pods: its probes are never made.
+// pod returns the i-th test pod. Its probes are simulated and never run.
 func (f *fleet) pod(i int) *spec.Pod {
 	c := spec.Container{Name: "main", Command: []string{"sleep", "1000000"}}
 	for n, at := range []**spec.Probe{&c.Readiness, &c.Liveness, &c.Startup}[:f.job.Probes] {
@@ -447,14 +445,14 @@ func (f *fleet) pod(i int) *spec.Pod {
 		Meta: spec.Meta{Namespace: testNamespace, Name: fmt.Sprintf("pod-%d", i), Labels: map[string]string{simulatedLabel: f.label}},
 		Spec: spec.PodSpec{Containers: []spec.Container{c}},
 	}
-	if f.job.External != nil { // it has other nodes
+	if f.job.External != nil { // keep the pod off the cluster's real nodes
 		p.Spec.NodeSelector = map[string]string{simulatedLabel: f.label}
 		p.Spec.Tolerations = []spec.Toleration{{Key: simulatedLabel, Operator: spec.TolerationExists}}
 	}
 	return p
 }
 
-// place makes the pods, and waits until the agents have them all.
+// place creates the pods and waits until all of them are assigned to agents.
 func (f *fleet) place(ctx context.Context) error {
 	all := f.job.Agents * f.job.Pods
 	reporting, stop := context.WithCancel(ctx)
@@ -462,7 +460,7 @@ func (f *fleet) place(ctx context.Context) error {
 	go func() {
 		defer close(done)
 		for sleep(reporting, sampleInterval) {
-			_ = f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods: %d are assigned", all, f.assigned())}) // who listens may be gone
+			_ = f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods: %d are assigned", all, f.assigned())})
 		}
 	}()
 	defer func() { stop(); <-done }()
@@ -496,7 +494,6 @@ func (f *fleet) place(ctx context.Context) error {
 	}
 }
 
-// createPod makes a pod.
 func (f *fleet) createPod(ctx context.Context, i int) error {
 	return uninterrupted(ctx, func(ctx context.Context) error {
 		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
@@ -504,8 +501,8 @@ func (f *fleet) createPod(ctx context.Context, i int) error {
 	})
 }
 
-// uninterrupted makes a request that makes something, unless ctx has ended. It is not given up half way: it might make that after all else was
-// taken away.
+// uninterrupted sends a write request unless ctx is already canceled. It then ignores cancellation, because an abandoned request
+// could take effect after the cleanup.
 func uninterrupted(ctx context.Context, request func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -515,10 +512,10 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout is how long that may take.
+// requestTimeout limits requests that ignore cancellation.
 const requestTimeout = 30 * time.Second
 
-// assigned is how many pods the agents have.
+// assigned returns the number of pods on all agents.
 func (f *fleet) assigned() (n int) {
 	for _, a := range f.agents {
 		n += a.pods.count()
@@ -526,7 +523,7 @@ func (f *fleet) assigned() (n int) {
 	return n
 }
 
-// sampleFor tells samples for so long, and returns the most memory that the coordinator had.
+// sampleFor sends samples for the duration d and returns the coordinator's peak memory usage.
 func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak usage, err error) {
 	peak = unknownUsage
 	end := time.Now().Add(d)
@@ -555,7 +552,7 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 	return peak, nil
 }
 
-// measure makes one run.
+// measure performs one run of the configured duration.
 func (f *fleet) measure(ctx context.Context) (*ingestRun, error) {
 	f.watcher.reset()
 	revision, taken, err := f.counters(ctx)

@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAVerdictThatWasRightAndIsNotIsAFlip(t *testing.T) {
+func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
 	const unknown, failure, success = musterv1.ProbeResult_PROBE_RESULT_UNKNOWN, musterv1.ProbeResult_PROBE_RESULT_FAILURE, musterv1.ProbeResult_PROBE_RESULT_SUCCESS
 	for name, c := range map[string]struct {
 		saw                         []musterv1.ProbeResult
 		each                        time.Duration
 		late, flips, missing, wrong int
 	}{
-		"nothing is told":                {missing: 1, wrong: 1},
+		"no events":                      {missing: 1, wrong: 1},
 		"unknown, then right":            {saw: []musterv1.ProbeResult{unknown, success}},
 		"right twice":                    {saw: []musterv1.ProbeResult{success, success}},
 		"failing first":                  {saw: []musterv1.ProbeResult{failure, success}, flips: 1},
@@ -39,7 +39,7 @@ func TestAVerdictThatWasRightAndIsNotIsAFlip(t *testing.T) {
 	}
 }
 
-func TestAnAgentWithoutAnAcknowledgementWithinTheLeaseIsLate(t *testing.T) {
+func TestAckAfterLeaseTTLIsLate(t *testing.T) {
 	killed := time.Unix(1000, 0)
 	at := func(s int) time.Time { return killed.Add(time.Duration(s) * time.Second) }
 	for name, c := range map[string]struct {
@@ -59,19 +59,19 @@ func TestAnAgentWithoutAnAcknowledgementWithinTheLeaseIsLate(t *testing.T) {
 	}
 }
 
-func TestWhatChurnRollsOutAndLosesIsBounded(t *testing.T) {
+func TestChurnSizes(t *testing.T) {
 	given := &clientconfig.Context{}
 	for name, c := range map[string]struct {
 		job                   fleetJob
 		rolling, losing, room int
 	}{
-		"the largest":         {fleetJob{Agents: MaxFleetAgents, Pods: 30, Churn: true}, maxDeployed, 100, 33},
-		"the smallest":        {fleetJob{Agents: 1, Pods: 1, Churn: true}, 1, 0, 1},
-		"a few":               {fleetJob{Agents: 20, Pods: 3, Churn: true}, 6, 1, 4},
-		"two":                 {fleetJob{Agents: 2, Pods: 30, Churn: true}, 6, 1, 60},
-		"ten":                 {fleetJob{Agents: 10, Pods: 30, Churn: true}, 30, 1, 34},
-		"without churn":       {fleetJob{Agents: 20, Pods: 3}, 0, 0, 3},
-		"given a coordinator": {fleetJob{Agents: 20, Pods: 3, Churn: true, External: given}, 0, 0, 3},
+		"the largest":   {fleetJob{Agents: MaxFleetAgents, Pods: 30, Churn: true}, maxDeployed, 100, 33},
+		"the smallest":  {fleetJob{Agents: 1, Pods: 1, Churn: true}, 1, 0, 1},
+		"a few":         {fleetJob{Agents: 20, Pods: 3, Churn: true}, 6, 1, 4},
+		"two":           {fleetJob{Agents: 2, Pods: 30, Churn: true}, 6, 1, 60},
+		"ten":           {fleetJob{Agents: 10, Pods: 30, Churn: true}, 30, 1, 34},
+		"without churn": {fleetJob{Agents: 20, Pods: 3}, 0, 0, 3},
+		"external":      {fleetJob{Agents: 20, Pods: 3, Churn: true, External: given}, 0, 0, 3},
 	} {
 		f := &fleet{job: &c.job}
 		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
@@ -80,29 +80,29 @@ func TestWhatChurnRollsOutAndLosesIsBounded(t *testing.T) {
 	}
 }
 
-func TestAnAcknowledgementOfASessionFromBeforeTheKillDoesNotCount(t *testing.T) {
+func TestIgnoresAcksOfSessionsBeforeRestart(t *testing.T) {
 	l := &simulatedLease{}
 	_, _ = l.Hello()
 	l.markRestart()
 	l.Acked(1, 5, fence.DefaultTTL)
 	if !l.firstAck().IsZero() {
-		t.Error("the old session's counts")
+		t.Error("the old session's acknowledgement was counted")
 	}
 	_, _ = l.Hello()
 	l.Acked(2, 0, fence.DefaultTTL)
 	if l.firstAck().IsZero() {
-		t.Error("the new session's does not count")
+		t.Error("the new session's acknowledgement was ignored")
 	}
 }
 
-func TestWhoAsksCountsVerdictsThatFailOrAreLostAgain(t *testing.T) {
+func TestPollResultCountsWrongVerdicts(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []map[string]int32
 		want    pollResult
 	}{
-		"right at once":          {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
+		"correct immediately":    {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
 		"unknown at first":       {[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, pollResult{CorrectAfter: 3 * time.Second}},
-		"not there at first":     {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
+		"missing at first":       {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
 		"failure at first":       {[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second, Wrong: 2}},
 		"unknown again":          {[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, pollResult{CorrectAfter: time.Second, Wrong: 4}},
 		"gone again, never back": {[]map[string]int32{{"success": 9}, {"success": 6}}, pollResult{CorrectAfter: time.Second, Wrong: 3}},
@@ -118,7 +118,7 @@ func TestWhoAsksCountsVerdictsThatFailOrAreLostAgain(t *testing.T) {
 	}
 }
 
-func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
+func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
 	for name, c := range map[string]struct {
 		end     func(*runner.Assignment)
 		stopped bool
@@ -141,7 +141,7 @@ func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 	}
 }
 
-// measureFleet runs a fleet's test that must succeed.
+// measureFleet runs a fleet test and fails t on error.
 func measureFleet(t *testing.T, cfg IngestConfig) *FleetResult {
 	t.Helper()
 	test, err := NewFleet(cfg)
@@ -155,7 +155,7 @@ func measureFleet(t *testing.T, cfg IngestConfig) *FleetResult {
 	return r
 }
 
-func TestASteadyFleetWritesNothingAndComesBackWithoutFlips(t *testing.T) {
+func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes half a minute")
 	}

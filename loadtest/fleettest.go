@@ -9,34 +9,34 @@ import (
 	"time"
 )
 
-// The bounds of a test of a fleet.
+// Limits of a fleet test.
 const (
 	MaxFleetAgents = 10_000
 	MaxFleetProbes = 1_000_000
 )
 
-// FleetResult is what a test of a fleet has measured: one JSON object, with the same keys always. Figures are of the steady fleet,
-// medians of the runs, but for those of churn and restart, which come once.
+// FleetResult is the result of a fleet test. Its JSON form always has the same keys. Steady-state figures are medians over the
+// runs. Churn and restart are measured once.
 type FleetResult struct {
 	*IngestResult
-	// Writes are the store's revisions, each a transaction, while the fleet is steady; 0 is meant, but a given coordinator has others
-	// that write. CPUCores is busy_cores.
+	// Writes is the rate of store transactions in the steady state. It should be 0, unless other clients use the coordinator.
+	// CPUCores is the same as Busy.
 	Writes   float64  `json:"etcd_writes_per_second"`
 	CPUCores *float64 `json:"cpu_cores"`
-	// Gossip is false: simulated agents are in none.
+	// Gossip is always false, because simulated agents don't gossip.
 	Gossip bool `json:"gossip"`
-	// LeaseTTL is the coordinator's, in seconds; 0 for a given one.
+	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
-	// LastAck is how long after the coordinator was killed the last agent had an acknowledgement again; null, as Restart, when the test
-	// ended before, and of a given coordinator, which is not killed.
+	// LastAck is the time from the coordinator's kill until the last agent's lease was acknowledged again. LastAck and Restart
+	// are nil if the test ended early or the coordinator is external.
 	LastAck *float64       `json:"last_ack_after_restart_ms"`
 	Churn   *ChurnResult   `json:"churn"`
 	Restart *RestartResult `json:"restart"`
-	// Failures says what was not as it has to be, a sentence each.
+	// Failures describes each requirement that the coordinator did not meet.
 	Failures []string `json:"failures"`
 }
 
-// ChurnResult is of the time in which pods were replaced and agents' connections cut.
+// ChurnResult is the result of the phase that replaces pods and cuts agent connections.
 type ChurnResult struct {
 	Offered         int             `json:"pods_offered"`
 	Replaced        int             `json:"pods_replaced"`
@@ -46,8 +46,8 @@ type ChurnResult struct {
 	CPUCores        *float64        `json:"cpu_cores"`
 	RSS             *int64          `json:"rss_bytes"`
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// After that Rolled pods of a Deployment were replaced, a quarter at a time, and Lost nodes went, and with them Left pods: how long
-	// until the last new pod was ready, and until the last of those left was assigned to another node. Null for a given coordinator.
+	// The phase ends with a Deployment rollout and the loss of some nodes. RolloutTime lasts until all new pods are ready.
+	// MoveTime lasts until all pods of the lost nodes are reassigned. Both are nil for an external coordinator.
 	RolloutPods int      `json:"rollout_pods"`
 	RolloutTime *float64 `json:"rollout_ms"`
 	Lost        int      `json:"nodes_lost"`
@@ -55,38 +55,38 @@ type ChurnResult struct {
 	MoveTime    *float64 `json:"pods_elsewhere_after_ms"`
 }
 
-// RestartResult is of a coordinator that was killed and started anew. Times are since the kill, in ms.
+// RestartResult describes the recovery after the coordinator is killed and restarted. Times are in ms since the kill.
 type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
-	// CorrectAfter is when who asked was told that every verdict is what it has to be; null: never. LastVerdict is when a client that watches every
-	// probe had been told of all.
+	// CorrectAfter is the time until GetStatus reported all verdicts correctly, or nil if it never did. LastVerdict is the time
+	// until a watcher of all probes had received them.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
 	LastVerdict  float64  `json:"last_verdict_after_ms"`
-	// LateAcks are agents without an acknowledgement within the lease, LateVerdicts probes of which the watching client was told only after
-	// a period, Missing those of which it never was, Flips verdicts that were wrong or unknown again, for it or who asked, NodeFlips nodes
-	// that were not Ready.
+	// LateAcks counts agents that got no acknowledgement within the lease TTL. LateVerdicts counts verdicts that took more than
+	// one probe period to reach the watcher, and Missing those that never arrived. Flips counts verdicts that became wrong, or
+	// unknown again. NodeFlips counts node updates with a verdict other than Ready.
 	LateAcks     int `json:"late_acks"`
 	LateVerdicts int `json:"late_verdicts"`
 	Missing      int `json:"missing_verdicts"`
 	Flips        int `json:"verdict_flips"`
 	NodeFlips    int `json:"node_flips"`
-	// NodeCauses counts NodeFlips by verdict and the coordinator's word for why; null where there are none.
+	// NodeCauses breaks NodeFlips down by verdict and cause. It is nil if there are none.
 	NodeCauses map[string]int `json:"node_causes"`
-	// Watches is how often the watching client had to begin.
+	// Watches is the number of times that the probe watch was opened.
 	Watches int `json:"watches"`
 }
 
-// FleetTest is a test of a fleet. Make one with NewFleet, and run it once.
+// FleetTest extends IngestTest with churn and a coordinator restart. It can be run only once.
 type FleetTest struct{ *IngestTest }
 
-// NewFleet checks the configuration: that of a test of ingest, with the bounds of a fleet.
+// NewFleet validates cfg and returns the test. It allows more agents and probes than NewIngest.
 func NewFleet(cfg IngestConfig) (*FleetTest, error) {
 	t, err := newIngest(cfg, MaxFleetAgents, MaxFleetProbes)
 	return &FleetTest{t}, err
 }
 
-// Run measures, and tells progress. The end of ctx ends it early, as IngestTest's.
+// Run runs the test. It handles progress, cancellation and errors like IngestTest.Run.
 func (t *FleetTest) Run(ctx context.Context, progress func(IngestProgress)) (*FleetResult, error) {
 	o, err := t.run(ctx, fleetJob{Churn: true, Restart: t.cfg.External == nil}, progress)
 	if len(o.runs) == 0 {
@@ -116,7 +116,7 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 		if r.External != nil {
 			break
 		}
-		fail(int(o.runs[i].Writes), fmt.Sprintf("writes to the store in run %d, though the fleet was steady", i+1))
+		fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 	}
 	if c := o.churned; c != nil {
 		r.Churn = &ChurnResult{
@@ -143,62 +143,62 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 			in := msOf(right)
 			r.Restart.CorrectAfter = &in
 			if right > t.cfg.Period {
-				r.Failures = append(r.Failures, fmt.Sprintf("verdicts were right %v after the kill, not within a period of %v", right.Round(time.Millisecond), t.cfg.Period))
+				r.Failures = append(r.Failures, fmt.Sprintf("verdicts took %v to recover after the kill, longer than the period of %v", right.Round(time.Millisecond), t.cfg.Period))
 			}
 		} else {
-			r.Failures = append(r.Failures, "verdicts were never all right after the kill")
+			r.Failures = append(r.Failures, "some verdicts never recovered after the kill")
 		}
-		fail(s.Missing, "verdicts never came to who watches them all")
+		fail(s.Missing, "verdicts never reached the watcher")
 		fail(s.Flips, "verdicts flipped")
-		fail(s.NodeFlips, "verdicts of nodes were not Ready")
-		fail(s.Wrong-s.Missing, "verdicts were not right at the end")
+		fail(s.NodeFlips, "node verdicts were not Ready")
+		fail(s.Wrong-s.Missing, "verdicts were wrong at the end")
 	}
 	return r
 }
 
-// Table is the result for people: rows of cells, the header first.
+// Table returns the summary as rows of cells. The first row is the header.
 func (r *FleetResult) Table() [][]string {
 	rows := r.IngestResult.Table()
 	end := len(rows) - len(machineRows(&r.Machine, r.Version))
-	whose := ""
+	suffix := ""
 	if r.External != nil {
-		whose = ", whoever made them"
+		suffix = ", including other clients"
 	}
-	mine := [][]string{{"writes to the store", fmt.Sprintf("%.2f/s while steady%s", r.Writes, whose), ""}}
+	extra := [][]string{{"store writes", fmt.Sprintf("%.2f/s in the steady state%s", r.Writes, suffix), ""}}
 	if c := r.Churn; c != nil {
-		busy := "processors " + unknownText
+		busy := "CPU usage " + unknownText
 		if c.CPUCores != nil {
-			busy = fmt.Sprintf("%.2f processors", *c.CPUCores)
+			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
 		}
-		mine = append(mine, []string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, change to watcher %s, settled after %.0fms",
+		extra = append(extra, []string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
 			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled), ""})
 		if c.RolloutTime != nil {
-			mine = append(mine, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime), ""})
+			extra = append(extra, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime), ""})
 		}
 		if c.MoveTime != nil {
-			mine = append(mine, []string{"nodes lost", fmt.Sprintf("%d; their %d pods were all elsewhere after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), ""})
+			extra = append(extra, []string{"nodes lost", fmt.Sprintf("%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), ""})
 		}
 	}
 	if s := r.Restart; s != nil {
-		mine = append(mine,
-			[]string{"killed and restarted", fmt.Sprintf("serves after %.0fms, verdicts %s, all told to a watcher after %.0fms, last acknowledgement after %.0fms",
+		extra = append(extra,
+			[]string{"coordinator restart", fmt.Sprintf("serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
 				s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck), ""},
-			[]string{"flips", fmt.Sprintf("%d of verdicts, %d of nodes; late: %d acknowledgements, and %d verdicts for the watcher; %d missing",
+			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
 				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
 	}
 	if r.External != nil {
-		mine = append(mine, []string{"left out", "connections cut, a rollout, nodes lost, and the coordinator killed and restarted: it was given", ""})
+		extra = append(extra, []string{"skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external", ""})
 	}
 	for _, f := range r.Failures {
-		mine = append(mine, []string{"failed", f, ""})
+		extra = append(extra, []string{"failed", f, ""})
 	}
-	mine = append(mine, []string{"note", "simulated agents are in no gossip and run nothing", ""})
-	return slices.Concat(rows[:end], mine, rows[end:])
+	extra = append(extra, []string{"note", "simulated agents don't gossip or run containers", ""})
+	return slices.Concat(rows[:end], extra, rows[end:])
 }
 
 func correctText(after *float64) string {
 	if after == nil {
-		return "never all right"
+		return "never all correct"
 	}
-	return fmt.Sprintf("right after %.0fms", *after)
+	return fmt.Sprintf("correct after %.0fms", *after)
 }

@@ -25,30 +25,30 @@ import (
 )
 
 const (
-	// simulatedLabel is on the nodes and pods of a test, and the taint of its nodes on a cluster that others use: no other pods are
-	// placed on them, and none of its own elsewhere.
+	// simulatedLabel marks the test's nodes and pods. On an external cluster it is also a taint and a node selector, which
+	// separate them from real nodes and pods.
 	simulatedLabel = "muster.dev/loadtest"
-	// maxConcurrentCalls are how many requests to the API are under way at most.
+	// maxConcurrentCalls limits parallel API requests.
 	maxConcurrentCalls = 16
-	// cleanupTimePerPod is how long it may take to take away one more pod.
+	// cleanupTimePerPod is added to the cleanup timeout for each pod.
 	cleanupTimePerPod = 20 * time.Millisecond
 )
 
-// cleanupTimeout is how long it may take to take so many pods and their nodes away.
+// cleanupTimeout returns the time allowed for deleting the given number of pods and their nodes.
 func cleanupTimeout(pods int) time.Duration {
 	return time.Minute + time.Duration(pods)*cleanupTimePerPod
 }
 
-// ExternalCoordinator is a coordinator that a test did not start.
+// ExternalCoordinator describes a coordinator that was already running before the test.
 type ExternalCoordinator struct {
-	// Server is where it was reached, Version what it runs.
+	// Server is the coordinator's address, and Version is its muster version.
 	Server  string `json:"server"`
 	Version string `json:"version"`
-	// Unmeasured is why nothing is known of its process; empty where its metrics tell.
+	// Unmeasured explains why CPU and memory usage are unknown. It is empty if the metrics were readable.
 	Unmeasured string `json:"unmeasured"`
 }
 
-// usage is what a process has used, and has. What is unknown is negative.
+// usage is the total CPU time and the current memory of a process. Unknown values are negative.
 type usage struct {
 	CPU       time.Duration
 	RSS, Anon int64
@@ -56,7 +56,7 @@ type usage struct {
 
 var unknownUsage = usage{-1, -1, -1}
 
-// cpuSince is the processor time that came after another look.
+// cpuSince returns the CPU time used since an earlier reading, or -1 if it is unknown.
 func (u usage) cpuSince(before usage) time.Duration {
 	if u.CPU < 0 || before.CPU < 0 {
 		return -1
@@ -73,7 +73,7 @@ func processUsage(pid int) (u usage, err error) {
 	return u, err
 }
 
-// coordinatorUsage is what the coordinator has used so far.
+// coordinatorUsage reads the coordinator's usage from the kernel, or from its metrics if it is external.
 func (f *fleet) coordinatorUsage(ctx context.Context) (usage, error) {
 	switch {
 	case f.job.External == nil:
@@ -84,17 +84,17 @@ func (f *fleet) coordinatorUsage(ctx context.Context) (usage, error) {
 	return f.metrics.usage(ctx)
 }
 
-// metricsClient are the metrics of a coordinator.
+// metricsClient reads a coordinator's Prometheus endpoint.
 type metricsClient struct {
 	client *http.Client
 	url    string
 }
 
-// newMetricsClient are those of the target's coordinator, which says itself at which port they are.
+// newMetricsClient returns a client for the metrics of target. It takes the port from the addresses that GetStatus returned.
 func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
-		return nil, errors.New("it does not say where its metrics are")
+		return nil, errors.New("the coordinator does not report a metrics address")
 	}
 	host, _, err := net.SplitHostPort(target.Server)
 	if err != nil {
@@ -137,16 +137,16 @@ func (s *metricsClient) usage(ctx context.Context) (usage, error) {
 		return u, fmt.Errorf("read the coordinator's metrics: %w", err)
 	}
 	if u.CPU < 0 || u.RSS < 0 {
-		return u, fmt.Errorf("the coordinator's metrics lack those of its process: %s", s.url)
+		return u, fmt.Errorf("no process metrics at %s", s.url)
 	}
 	return u, nil
 }
 
-// checkExternal finds out what can be known of a given coordinator, and makes sure that nothing on it has the names of what the test makes.
+// checkExternal reads an external coordinator's version and tries its metrics. It fails if the test's node names or namespace are in use.
 func (f *fleet) checkExternal(ctx context.Context) error {
 	r, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
-		return fmt.Errorf("ask the coordinator how it is: %w", err)
+		return fmt.Errorf("get the coordinator's status: %w", err)
 	}
 	met := &ExternalCoordinator{Server: f.target.Server, Version: r.GetVersion()}
 	if f.metrics, err = newMetricsClient(&f.target, r.GetAddresses()); err == nil {
@@ -166,8 +166,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 		}
 		for _, n := range r.GetNodes() {
 			if name := n.GetMeta().GetName(); nodes[name] {
-				return fmt.Errorf("node %s is there already: another test is under way, or one was killed; then \"muster resume\", \"muster delete pods -n %s -l %s\" "+
-					"and \"muster delete nodes -l %s\" take away what it has left", name, testNamespace, simulatedLabel, simulatedLabel)
+				return fmt.Errorf("node %s already exists: another load test is running or was killed; to clean up, run \"muster resume\", "+
+					"\"muster delete pods -n %s -l %s\" and \"muster delete nodes -l %s\"", name, testNamespace, simulatedLabel, simulatedLabel)
 			}
 		}
 		if page = r.GetNextPageToken(); page == "" {
@@ -179,12 +179,13 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("list pods: %w", err)
 	case len(pods.GetPods()) > 0:
-		return fmt.Errorf("pod %s/%s is there already: the test needs this namespace for itself", testNamespace, pods.GetPods()[0].GetMeta().GetName())
+		return fmt.Errorf("pod %s/%s already exists: the test needs this namespace to be empty", testNamespace, pods.GetPods()[0].GetMeta().GetName())
 	}
 	return f.send(fleetMessage{External: met})
 }
 
-// taintNodes taints the nodes before they take pods: they come with room for none.
+// taintNodes taints each simulated node and then lets it accept pods. The nodes register with a capacity of 0, so that no real
+// pod is placed on them before the taint.
 func (f *fleet) taintNodes(ctx context.Context) error {
 	client := musterv1.NewNodeServiceClient(f.conn)
 	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
@@ -213,7 +214,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 	return err
 }
 
-// forEachAgent does something for every agent, some at a time.
+// forEachAgent calls do for every agent, with limited concurrency.
 func (f *fleet) forEachAgent(ctx context.Context, do func(ctx context.Context, i int, a *simulatedAgent) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentCalls)
@@ -223,11 +224,11 @@ func (f *fleet) forEachAgent(ctx context.Context, do func(ctx context.Context, i
 	return g.Wait()
 }
 
-// cleanUp takes away what the test has made on a given cluster; ctx may have ended.
+// cleanUp removes the test's pods, nodes and tokens from an external cluster. It works even if ctx is canceled.
 func (f *fleet) cleanUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout(f.job.Agents*f.job.Pods))
 	defer cancel()
-	_ = f.send(fleetMessage{Activity: "taking pods and nodes away"}) // who listens may be gone
+	_ = f.send(fleetMessage{Activity: "removing pods and nodes"})
 	err := f.deletePods(ctx)
 	var mu sync.Mutex
 	var left []error
@@ -240,7 +241,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 		return nil
 	})
-	if len(left) == 0 { // one whose session was about to open has come since
+	if len(left) == 0 { // a session that was still opening may have registered its node after the deletion
 		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
 	if len(left) > 0 {
@@ -252,7 +253,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("take away what the test has made: %w", err)
+		return fmt.Errorf("clean up after the test: %w", err)
 	}
 	return nil
 }
@@ -292,7 +293,7 @@ func (f *fleet) deletePods(ctx context.Context) error {
 	}
 }
 
-// deleteRemainingNodes forgets the nodes that there still are.
+// deleteRemainingNodes deletes all nodes that have this test's label.
 func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 	r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000})
 	if err != nil {
@@ -306,12 +307,12 @@ func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 	return left
 }
 
-// deleteNode forgets a node once its session has ended.
+// deleteNode deletes a node. It retries until the coordinator has noticed the end of the node's session.
 func (f *fleet) deleteNode(ctx context.Context, name string) error {
 	for {
 		_, err := musterv1.NewNodeServiceClient(f.conn).DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		switch code := status.Code(err); {
-		case err == nil, code == codes.NotFound: // it had no session yet
+		case err == nil, code == codes.NotFound: // NotFound means that the node never registered
 			return nil
 		case code != codes.FailedPrecondition && code != codes.Aborted || !sleep(ctx, 50*time.Millisecond):
 			return fmt.Errorf("delete node %s: %w", name, err)

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// externalFixture is one that no test of ingest has started, with a pod that waits for a node.
+// externalFixture is a coordinator that runs independently of the load test. It has one unrelated pending pod.
 type externalFixture struct {
 	target clientconfig.Context
 	pods   musterv1.PodServiceClient
@@ -59,7 +59,7 @@ func startExternal(t *testing.T) *externalFixture {
 	return s
 }
 
-// checkClean fails the test where something of a test of ingest is there.
+// checkClean fails t if the load test left pods, nodes or tokens behind.
 func (s *externalFixture) checkClean(t *testing.T) {
 	t.Helper()
 	pods, err := s.pods.ListPods(t.Context(), &musterv1.ListPodsRequest{})
@@ -76,7 +76,7 @@ func (s *externalFixture) checkClean(t *testing.T) {
 	}
 }
 
-func TestAGivenCoordinatorIsMeasuredAndLeftAsItWasFound(t *testing.T) {
+func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -89,10 +89,10 @@ func TestAGivenCoordinatorIsMeasuredAndLeftAsItWasFound(t *testing.T) {
 		looked = true
 		got, err := s.pods.GetPod(t.Context(), &musterv1.GetPodRequest{Namespace: "default", Name: "other"})
 		if err != nil || got.GetPod().GetNode() != "" {
-			t.Errorf("another's pod is on %q, %v", got.GetPod().GetNode(), err)
+			t.Errorf("the unrelated pod is on %q, %v", got.GetPod().GetNode(), err)
 		}
-		if _, err := ingest(t.Context(), cfg, func(IngestProgress) {}); err == nil || !strings.HasPrefix(err.Error(), "node loadtest-0 is there already") {
-			t.Errorf("a second test beside the first: %v", err)
+		if _, err := ingest(t.Context(), cfg, func(IngestProgress) {}); err == nil || !strings.HasPrefix(err.Error(), "node loadtest-0 already exists") {
+			t.Errorf("a second, concurrent test: %v", err)
 		}
 	})
 	if err != nil {
@@ -110,7 +110,7 @@ func TestAGivenCoordinatorIsMeasuredAndLeftAsItWasFound(t *testing.T) {
 	s.checkClean(t)
 }
 
-func TestATestThatIsEndedLeavesAGivenCoordinatorAsItWasFound(t *testing.T) {
+func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -130,7 +130,7 @@ func TestATestThatIsEndedLeavesAGivenCoordinatorAsItWasFound(t *testing.T) {
 	}
 }
 
-func TestAFleetOfAGivenCoordinatorIsNotRestarted(t *testing.T) {
+func TestFleetDoesNotRestartExternalCoordinator(t *testing.T) {
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -139,7 +139,7 @@ func TestAFleetOfAGivenCoordinatorIsNotRestarted(t *testing.T) {
 	if r.Restart != nil || r.LastAck != nil || r.Churn == nil || r.Churn.Replaced < 1 || r.Churn.Cuts != 0 || r.CPUCores == nil || len(r.Failures) != 0 {
 		t.Errorf("%+v", r)
 	}
-	if text := tableText(r.Table()); !strings.Contains(text, "a rollout, nodes lost, and the coordinator killed and restarted: it was given") {
+	if text := tableText(r.Table()); !strings.Contains(text, "rollout, node loss and restart, because the coordinator is external") {
 		t.Error(text)
 	}
 	s.checkClean(t)
@@ -153,7 +153,7 @@ func tableText(rows [][]string) string {
 	return b.String()
 }
 
-func TestWhatIsNotKnownOfAGivenCoordinatorIsNullAndSaid(t *testing.T) {
+func TestUnknownUsageIsNullAndExplained(t *testing.T) {
 	r := anExternalIngestResult()
 	b, err := json.Marshal(r)
 	if err != nil {
@@ -165,14 +165,14 @@ func TestWhatIsNotKnownOfAGivenCoordinatorIsNullAndSaid(t *testing.T) {
 		}
 	}
 	text := tableText(r.Table())
-	for _, want := range []string{"cpu a result | unknown", "memory | unknown", "nothing is known: read the coordinator's metrics: refused"} {
+	for _, want := range []string{"CPU per result | unknown", "memory | unknown", "are unknown: read the coordinator's metrics: refused"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the table lacks %q:\n%s", want, text)
 		}
 	}
 }
 
-func TestMetricsThatCanNotBeReadAreAnError(t *testing.T) {
+func TestUnreadableMetricsReturnError(t *testing.T) {
 	s := startExternal(t)
 	status, err := s.tokens.GetStatus(t.Context(), &musterv1.GetStatusRequest{})
 	if err != nil {
@@ -187,9 +187,9 @@ func TestMetricsThatCanNotBeReadAreAnError(t *testing.T) {
 		t.Errorf("%+v, %v", before, err)
 	}
 	for want, change := range map[string]func(*metricsClient){
-		"lack those":  func(m *metricsClient) { m.url = strings.TrimSuffix(m.url, "metrics") + "healthz" },
-		"404":         func(m *metricsClient) { m.url += "/no/such" },
-		"certificate": func(m *metricsClient) { m.client = http.DefaultClient },
+		"no process metrics": func(m *metricsClient) { m.url = strings.TrimSuffix(m.url, "metrics") + "healthz" },
+		"404":                func(m *metricsClient) { m.url += "/no/such" },
+		"certificate":        func(m *metricsClient) { m.client = http.DefaultClient },
 	} {
 		changed := *m
 		change(&changed)

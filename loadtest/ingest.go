@@ -18,72 +18,72 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// The bounds of a test of ingest.
+// Limits of IngestConfig.
 const (
 	MaxAgents       = 1000
 	MaxAgentPods    = 1000
 	MaxAllProbes    = 100_000
 	maxProbesPerPod = 3
-	// maxAgentResults is how many results a second an agent hands on: its session keeps so many between two renewals.
+	// maxAgentResults limits the results per second of one agent, because its session has a bounded buffer between renewals.
 	maxAgentResults = 15_000
 )
 
-// IngestConfig is a test of how many results a coordinator takes in.
+// IngestConfig configures an IngestTest or a FleetTest.
 type IngestConfig struct {
-	// Agents, 1 to MaxAgents, have Pods pods each, 1 to MaxAgentPods, and those Probes probes, 1 to 3; MaxAllProbes in all, and 15,000
-	// results a second from each agent.
+	// Agents is 1 to MaxAgents, Pods per agent is 1 to MaxAgentPods, and Probes per pod is 1 to 3. The total is limited to
+	// MaxAllProbes, and each agent to 15,000 results per second.
 	Agents, Pods, Probes int
-	// Period is each probe's, 100 ms to MaxPeriod.
+	// Period is the probe period, 100 ms to MaxPeriod.
 	Period time.Duration
-	// Duration is how long is measured, 1 s to MaxDuration, after Warmup, 0 to MaxDuration.
+	// Duration is the length of a run, 1 s to MaxDuration. Warmup precedes the first run, and is 0 to MaxDuration.
 	Duration, Warmup time.Duration
-	// Cores pins the coordinator to so many processors, and the agents to the others; 0: neither is pinned; negative: half of them, none
-	// where there is one, or the coordinator is given.
+	// Cores is the number of CPUs to pin the coordinator to. The agents use the rest. 0 disables pinning. A negative value
+	// selects half of the CPUs, rounded down, or none for an external coordinator.
 	Cores int
-	// Runs is how often it is measured, on the same fleet, 1 to MaxRuns.
+	// Runs is the number of measurements, 1 to MaxRuns. All runs use the same agents.
 	Runs int
 	Seed uint64
-	// LeaseTTL is that of a coordinator which is started, 3 s to 10 min; 0: fence.DefaultTTL.
+	// LeaseTTL configures the coordinator that the test starts. It is 3 s to 10 min, and defaults to fence.DefaultTTL.
 	LeaseTTL time.Duration
-	// CoordinatorArgv and FleetArgv start the processes; see RunCoordinator and Fleet.
+	// CoordinatorArgv and FleetArgv are commands that call RunCoordinator and RunAgents.
 	CoordinatorArgv, FleetArgv []string
-	// External is a coordinator to measure, as whose admin; nil: one is started. It is left as it was found.
+	// External is an admin context for a running coordinator. The test removes its objects from that cluster afterwards. If
+	// External is nil, the test starts a coordinator.
 	External *clientconfig.Context
-	// TempDir is where the coordinator's data is kept; empty: the system's.
+	// TempDir is the parent of the coordinator's data directory. The default is os.TempDir.
 	TempDir string
 }
 
-// IngestProgress is how a test goes: what is done before it measures, or a sample.
+// IngestProgress has either a description of the current step or a sample.
 type IngestProgress struct {
 	Activity  string
 	Run, Runs int
 	Sample    *IngestSample
 }
 
-// IngestResult is what a test has measured: one JSON object, with the same keys always. Figures are medians of the runs.
+// IngestResult is the result of an ingest test. Figures are medians over the runs. Its JSON form always has the same keys.
 type IngestResult struct {
 	// Test is "ingest".
 	Test    string  `json:"test"`
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
-	// ResultsPerSecond is what the coordinator has taken in, by its own count, less what others brought to a given one just before;
-	// Offered is what the agents had.
+	// ResultsPerSecond is the ingest rate that the coordinator reports, minus the rate of any real agents. Offered is the rate at
+	// which the simulated agents produced results.
 	ResultsPerSecond float64 `json:"results_per_second"`
 	Offered          float64 `json:"offered_per_second"`
-	// CPU is user and system time of all of the coordinator's process, its store and renewals among it, in µs for each of those
-	// results; Busy is how many processors that kept busy. These and RSS are null where a given coordinator's metrics do not tell
-	// them, and Anon with every given one.
+	// CPU is the CPU time of the whole coordinator process per result, in µs, including the store and renewals. Busy is the
+	// average number of CPUs used. For an external coordinator, Anon is always nil, and the others are nil if its metrics are
+	// unavailable.
 	CPU  *float64 `json:"cpu_us_per_result"`
 	Busy *float64 `json:"busy_cores"`
 	RSS  *int64   `json:"rss_bytes"`
 	Anon *int64   `json:"anon_bytes"`
-	// ChangeToWatcher is how long it takes from an agent's word that a verdict has changed until a client that watches has it; null
-	// where none was told.
+	// ChangeToWatcher is the latency of a verdict change from the agent to a watching client. It is nil if a run had no changes.
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// External is the coordinator where it was given; null where it was started. Machine is that of the agents then.
+	// External is nil if the test started the coordinator. If it is set, Machine describes only the agents' machine.
 	External *ExternalCoordinator `json:"given_coordinator"`
 	Cores    int                  `json:"cores"`
-	// CoordinatorCPUs are those that it was pinned to.
+	// CoordinatorCPUs lists the CPUs that the coordinator was pinned to.
 	CoordinatorCPUs []int   `json:"coordinator_cpus"`
 	Agents          int     `json:"agents"`
 	Pods            int     `json:"pods_per_agent"`
@@ -91,27 +91,27 @@ type IngestResult struct {
 	Period          float64 `json:"period_seconds"`
 	Duration        float64 `json:"duration_seconds"`
 	WarmUp          float64 `json:"warmup_seconds"`
-	// Saturated is whether less than 95 % of what was offered was taken in.
+	// Saturated is true if the coordinator ingested less than 95% of the offered results.
 	Saturated   bool        `json:"saturated"`
 	Seed        uint64      `json:"seed"`
 	Interrupted bool        `json:"interrupted"`
 	Runs        []IngestRun `json:"runs"`
-	// Spread has null for a figure that is null.
+	// Spread has the range of the main figures over the runs, by JSON name. Unknown figures map to nil.
 	Spread map[string]*Spread `json:"spread"`
 
-	// Series are the samples, Curve is how changes to the watcher are distributed in the last steady run: for the report.
+	// Series and Curve are plotted in the HTML report. Curve is the distribution of watch latency in the last steady-state run.
 	Series []IngestSample `json:"-"`
 	Curve  []Point        `json:"-"`
 }
 
-// WatcherLatency is in ms; Changes are how many there were in all runs.
+// WatcherLatency summarizes watch latency in ms. Changes is the number of verdict changes in all runs.
 type WatcherLatency struct {
 	P50     float64 `json:"p50"`
 	P99     float64 `json:"p99"`
 	Changes int64   `json:"changes"`
 }
 
-// latencyOf is the median of the runs; nil without a change.
+// latencyOf returns the median watch latency of the runs, or nil if a run had no changes.
 func latencyOf(runs []ingestRun) *WatcherLatency {
 	all := int64(0)
 	for i := range runs {
@@ -127,12 +127,12 @@ func latencyOf(runs []ingestRun) *WatcherLatency {
 
 func (l *WatcherLatency) text() string {
 	if l == nil {
-		return "nothing was told"
+		return "not measured"
 	}
-	return fmt.Sprintf("p50 %.1fms, p99 %.1fms of %d", l.P50, l.P99, l.Changes)
+	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
 }
 
-// IngestRun are the figures of one run.
+// IngestRun contains the figures of one run.
 type IngestRun struct {
 	ResultsPerSecond float64  `json:"results_per_second"`
 	Offered          float64  `json:"offered_per_second"`
@@ -141,13 +141,13 @@ type IngestRun struct {
 	Duration         float64  `json:"duration_seconds"`
 }
 
-// IngestTest is a test of ingest. Make one with NewIngest, and run it once.
+// IngestTest measures what probe results from simulated agents cost a coordinator. It can be run only once.
 type IngestTest struct {
 	cfg                        IngestConfig
 	coordinatorCPUs, otherCPUs []int
 }
 
-// NewIngest checks the configuration.
+// NewIngest validates cfg and returns the test.
 func NewIngest(cfg IngestConfig) (*IngestTest, error) {
 	return newIngest(cfg, MaxAgents, MaxAllProbes)
 }
@@ -176,13 +176,13 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	case err != nil:
 		return nil, err
 	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
-		return nil, fmt.Errorf("%d agents with %d pods with %d probes: must be %d probes at most", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
+		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
-		return nil, fmt.Errorf("%d pods with %d probes, one each %v: must be %d results a second from an agent at most", cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
+		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second", cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
 	case cfg.Cores > 0 && cfg.External != nil:
-		return nil, errors.New("cores: a given coordinator runs where it does")
+		return nil, errors.New("cores: can't pin a coordinator that is already running")
 	case cfg.Cores > len(cpus):
-		return nil, fmt.Errorf("cores %d: must be 0 to %d, as many processors as this process may use", cfg.Cores, len(cpus))
+		return nil, fmt.Errorf("cores %d: must be 0 to %d, the number of available CPUs", cfg.Cores, len(cpus))
 	}
 	if cfg.Cores < 0 {
 		cfg.Cores = 0
@@ -197,9 +197,9 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	return t, nil
 }
 
-// Run measures, and tells progress. The end of ctx ends it early: the result then has the runs so far, or the error is
-// ErrNoData. An error after the first run comes with the result of those before it. When Run returns, nothing that it has started is
-// left.
+// Run runs the test and calls progress for each step and sample. If ctx is canceled, it returns the completed runs, or ErrNoData
+// if there are none. After a failure, it returns the completed runs together with the error. All child processes have exited when
+// it returns.
 func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*IngestResult, error) {
 	o, err := t.run(ctx, fleetJob{}, progress)
 	if len(o.runs) == 0 {
@@ -208,7 +208,7 @@ func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*I
 	return t.result(o), err
 }
 
-// outcome is what the processes of a test have told.
+// outcome collects the raw measurements of an ingest or fleet test.
 type outcome struct {
 	machine     Machine
 	external    *ExternalCoordinator
@@ -220,7 +220,8 @@ type outcome struct {
 	interrupted bool
 }
 
-// run starts the processes, and the agents with a job that has Churn and Restart. What was measured until an error comes with it.
+// run starts the child processes and collects their measurements. The caller sets only Churn and Restart in j. On error, the
+// outcome is partial but not nil.
 func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestProgress)) (o *outcome, err error) {
 	cfg := &t.cfg
 	o = &outcome{machine: thisMachine()}
@@ -234,7 +235,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		if dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
 		}
-		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // a coordinator that was killed has left it
+		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // needed if the coordinator was killed
 		if c, err = t.startCoordinator(coordinatorJob{dir, "127.0.0.1:0", cfg.LeaseTTL}); err != nil {
 			return o, err
 		}
@@ -266,15 +267,15 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 	if err := agents.send(j); err != nil {
 		return o, fmt.Errorf("start the agents: %w", err)
 	}
-	var seen *observers // once the coordinator was killed
-	at := 0.0           // since the first sample
+	var seen *observers // nil until the coordinator is killed
+	at := 0.0           // seconds since the first sample
 	for !done() {
 		line, err := agents.lines.ReadBytes('\n')
 		if errors.Is(err, io.EOF) {
 			if ctx.Err() != nil {
 				break
 			}
-			return o, fmt.Errorf("the agents ended early: %w", agents.exitError())
+			return o, fmt.Errorf("the agents exited early: %w", agents.exitError())
 		}
 		var s fleetMessage
 		if err == nil {
@@ -282,7 +283,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		}
 		switch {
 		case err != nil:
-			return o, fmt.Errorf("hear from the agents: %w", err)
+			return o, fmt.Errorf("read from the agents: %w", err)
 		case s.External != nil:
 			o.external = s.External
 		case s.Refused != "":
@@ -296,7 +297,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 			o.observed = seen.finish()
 		case s.Kill:
 			if seen, err = t.restart(agents, c, dir, client); err != nil {
-				if ctx.Err() != nil { // the agents end, and cannot be told
+				if ctx.Err() != nil { // the agents' stdin is already closed
 					continue
 				}
 				return o, err
@@ -305,7 +306,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		default:
 			if s.Sample != nil {
 				if seen != nil && seen.recovered() {
-					_ = agents.send(fleetUpdate{Recovered: true}) // they may have ended
+					_ = agents.send(fleetUpdate{Recovered: true}) // the agents may have exited
 				}
 				s.Sample.At = at
 				at += s.Sample.Seconds
@@ -322,12 +323,12 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 	return o, nil
 }
 
-// maxSeries bounds the samples that a report has.
+// maxSeries limits the number of samples in a report.
 const maxSeries = 20_000
 
 const measuring = "measuring"
 
-// phase is what a sample belongs to.
+// phase returns the name of the test phase that a sample belongs to.
 func phase(done, runs int, churned bool, j *fleetJob, warmUp bool) string {
 	switch {
 	case warmUp:
@@ -340,7 +341,7 @@ func phase(done, runs int, churned bool, j *fleetJob, warmUp bool) string {
 	return "restart"
 }
 
-// startCoordinator returns once it serves.
+// startCoordinator starts the coordinator process and waits until it is serving.
 func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	c, err := startChild(t.cfg.CoordinatorArgv, t.coordinatorCPUs)
 	if err != nil {
@@ -355,20 +356,21 @@ func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	return c, nil
 }
 
-// restart kills the coordinator, starts another with its data, at its address, before observers, and tells the agents. c is that one then.
+// restart kills the coordinator, starts the observers, and starts a new coordinator with the same data and address. It replaces
+// *c with the new process and sends its PID to the agents.
 func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers, err error) {
 	target, err := loadContext(client)
 	if err != nil {
 		return nil, err
 	}
-	if len(t.otherCPUs) == 0 { // that they look for it would take thousands of machines, not a processor of its own
+	if len(t.otherCPUs) == 0 { // real agents would not compete for the coordinator's CPUs while they reconnect
 		if err := agents.lowerPriority(); err != nil {
 			return nil, err
 		}
 	}
 	killed := time.Now()
 	_ = c.cmd.Process.Kill()
-	_ = c.stop() // it was killed
+	_ = c.stop() // the error only reports the kill
 	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
 	defer func() {
 		if err != nil {
@@ -385,12 +387,12 @@ func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers
 	*c = *next
 	seen.setServingAfter(time.Since(killed))
 	if err := agents.send(fleetUpdate{CoordinatorPID: c.cmd.Process.Pid}); err != nil {
-		return nil, fmt.Errorf("tell the agents: %w", err)
+		return nil, fmt.Errorf("notify the agents: %w", err)
 	}
 	return seen, nil
 }
 
-// loadContext is whom a client config makes of somebody.
+// loadContext returns the current context of a client config file.
 func loadContext(config string) (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(config)
 	if err != nil {
@@ -415,7 +417,7 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown is a figure of something that is negative where it is unknown; nil then.
+// ifKnown returns a pointer to figure, or nil if the underlying measurement is negative, which means unknown.
 func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil
@@ -423,7 +425,7 @@ func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	return &figure
 }
 
-// knownMedian is the runs' median, and the spread; nil where one run's figure is unknown.
+// knownMedian returns the median and range of a figure over the runs. Both are nil if the figure is unknown in any run.
 func knownMedian[T int64 | float64](runs []ingestRun, of func(*ingestRun) *T) (*T, *Spread) {
 	for i := range runs {
 		if of(&runs[i]) == nil {
@@ -459,7 +461,7 @@ func (t *IngestTest) result(o *outcome) *IngestResult {
 
 const unknownText = "unknown"
 
-// Table is the result for people: rows of cells, the header first.
+// Table returns the summary as rows of cells. The first row is the header.
 func (r *IngestResult) Table() [][]string {
 	spread := func(key string) string {
 		if len(r.Runs) < 2 || r.Spread[key] == nil {
@@ -472,11 +474,11 @@ func (r *IngestResult) Table() [][]string {
 	case r.External != nil:
 		on = fmt.Sprintf("at %s, muster %s", r.External.Server, r.External.Version)
 	case r.Cores > 0:
-		on = fmt.Sprintf("pinned to processors %v", r.CoordinatorCPUs)
+		on = fmt.Sprintf("pinned to CPUs %v", r.CoordinatorCPUs)
 	}
 	cpu, memory := unknownText, unknownText
 	if r.CPU != nil {
-		cpu = fmt.Sprintf("%.2fµs, %.2f processors in all", *r.CPU, *r.Busy)
+		cpu = fmt.Sprintf("%.2fµs, %.2f CPUs in total", *r.CPU, *r.Busy)
 	}
 	if r.RSS != nil {
 		memory = fmt.Sprintf("%.1f MiB resident", float64(*r.RSS)/(1<<20))
@@ -486,24 +488,24 @@ func (r *IngestResult) Table() [][]string {
 	}
 	rows := [][]string{
 		{"FIGURE", "VALUE", "RUNS"},
-		{"test", fmt.Sprintf("%d agents, %d pods each, %d probes each, one each %gs", r.Agents, r.Pods, r.Probes, r.Period), ""},
-		{"measured", fmt.Sprintf("%.1fs after a warm-up of %gs, the coordinator %s", r.Duration, r.WarmUp, on), strconv.Itoa(len(r.Runs))},
-		{"results a second", fmt.Sprintf("%.0f of %.0f offered", r.ResultsPerSecond, r.Offered), spread("results_per_second")},
-		{"cpu a result", cpu, spread("cpu_us_per_result")},
-		{"change to watcher", r.ChangeToWatcher.text(), ""},
+		{"test", fmt.Sprintf("%d agents × %d pods × %d probes, period %gs", r.Agents, r.Pods, r.Probes, r.Period), ""},
+		{"measured", fmt.Sprintf("%.1fs after a warm-up of %gs, coordinator %s", r.Duration, r.WarmUp, on), strconv.Itoa(len(r.Runs))},
+		{"results per second", fmt.Sprintf("%.0f of %.0f offered", r.ResultsPerSecond, r.Offered), spread("results_per_second")},
+		{"CPU per result", cpu, spread("cpu_us_per_result")},
+		{"watch latency", r.ChangeToWatcher.text(), ""},
 		{"memory", memory, ""},
 	}
 	if r.External != nil && r.External.Unmeasured != "" {
-		rows = append(rows, []string{"note", "of the coordinator's process nothing is known: " + r.External.Unmeasured, ""})
+		rows = append(rows, []string{"note", "the coordinator's CPU and memory usage are unknown: " + r.External.Unmeasured, ""})
 	}
 	if r.External != nil {
-		rows = append(rows, []string{"note", "the coordinator was given: its process does all else that it has to do, too; the machine is that of the agents", ""})
+		rows = append(rows, []string{"note", "usage includes the external coordinator's other work; the machine below ran the agents", ""})
 	}
 	if r.Cores >= r.Machine.CPUs {
 		rows = append(rows, []string{"note", sharedCPUNote, ""})
 	}
 	if r.Saturated {
-		rows = append(rows, []string{"note", "not all was taken in that was offered", ""})
+		rows = append(rows, []string{"note", "the coordinator did not ingest all offered results", ""})
 	}
 	if r.Interrupted {
 		rows = append(rows, []string{"note", "ended early", ""})

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// ingestConfig is a short test.
+// ingestConfig returns the configuration of a short ingest test.
 func ingestConfig() IngestConfig {
 	self, err := os.Executable()
 	if err != nil {
@@ -31,7 +31,7 @@ func ingest(ctx context.Context, cfg IngestConfig, progress func(IngestProgress)
 	return t.Run(ctx, progress)
 }
 
-func TestACoordinatorTakesInWhatItsAgentsOffer(t *testing.T) {
+func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 	cfg := ingestConfig()
 	cfg.TempDir, cfg.Cores, cfg.Runs = t.TempDir(), 1, 2
 	var r *IngestResult
@@ -40,7 +40,7 @@ func TestACoordinatorTakesInWhatItsAgentsOffer(t *testing.T) {
 		if r, err = ingest(t.Context(), cfg, func(IngestProgress) {}); err != nil {
 			t.Fatal(err)
 		}
-		// 36 probes each tenth of a second; what is on its way at the ends of the window may differ by a second's.
+		// 36 probes at 100 ms produce 360 results per second. Up to one second of results may be in transit at each end of the window.
 		if r.Offered < 250 || r.Offered > 400 || r.ResultsPerSecond < 0.5*r.Offered || r.ResultsPerSecond > 1.5*r.Offered {
 			return fmt.Sprintf("%v results a second of %v offered, want about 360", r.ResultsPerSecond, r.Offered)
 		}
@@ -64,7 +64,7 @@ func TestACoordinatorTakesInWhatItsAgentsOffer(t *testing.T) {
 	}
 }
 
-func TestATestOfIngestThatIsEndedTellsTheRunsSoFar(t *testing.T) {
+func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 	cfg := ingestConfig()
 	cfg.Duration, cfg.Runs, cfg.TempDir = time.Second, 100, t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -85,7 +85,7 @@ func TestATestOfIngestThatIsEndedTellsTheRunsSoFar(t *testing.T) {
 	}
 }
 
-func TestWhatMakesNoSenseOfIngestIsRefused(t *testing.T) {
+func TestRejectsInvalidIngestConfig(t *testing.T) {
 	for want, change := range map[string]func(*IngestConfig){
 		"agents 0":     func(c *IngestConfig) { c.Agents = 0 },
 		"pods 1001":    func(c *IngestConfig) { c.Pods = 1001 },

@@ -1,7 +1,14 @@
-// Package loadtest measures muster: how many probes an agent's engine makes, at which cost, and how punctually; and what their
-// results cost a coordinator. The engine is the agent's own (agent.NewProbing), in a process of its own, so that what it costs is
-// its own cost; what it probes is in another process, so that answering costs it nothing. So are a coordinator and the simulated
-// agents that report to it, whose sessions are real ones. No process outlives the one that has started it.
+// Package loadtest implements "muster loadtest" and "make bench-peers". It has five tests:
+//
+//   - Test (loadtest.go, engine.go) measures the throughput, cost and lag of the agent's prober, called the engine here.
+//   - IngestTest (ingest.go, fleet.go) measures what probe results from simulated agents cost a coordinator.
+//   - FleetTest (fleettest.go, phases.go) adds churn and a coordinator restart to IngestTest.
+//   - FailoverTest (failover.go) injects faults into a real local cluster and measures how quickly pods move.
+//   - Peers (peers.go) compares the engine with the kubelet's prober and blackbox_exporter.
+//
+// The measured component and its load run in separate child processes, so that their CPU time and memory don't mix. Parent and
+// child exchange lines of JSON, and a child exits when its stdin is closed (child.go). The package-level Run functions are the
+// children's entry points.
 package loadtest
 
 import (
@@ -19,60 +26,61 @@ import (
 	"time"
 )
 
-// The bounds of a test.
+// Limits of Config.
 const (
 	MaxTargets  = 200_000
 	MaxRuns     = 100
 	MaxPeriod   = time.Hour
 	MaxDuration = 24 * time.Hour
-	// closedLoopTargets is how many targets a closed loop has for each processor of the engine: at minPeriod they are 50,000 a
-	// second, far more than it can ask.
+	// closedLoopTargets is the default number of probes per CPU in a closed loop. At minPeriod they demand 50,000 attempts per
+	// second, which saturates the engine.
 	closedLoopTargets = 5000
 )
 
-// Kinds are those of probes.
+// Kinds lists the probe handlers that a Test supports.
 var Kinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindExec}
 
-// ErrNoData means that a test ended early, or that nothing was due in its time.
-var ErrNoData = errors.New("nothing was measured: it ended early, or no probe was due in its time")
+// ErrNoData means that a test ended before it had a measurement, or that no probe was due in the measurement window.
+var ErrNoData = errors.New("nothing was measured: the test ended early, or no probe was due during the measurement")
 
-// ErrUnsupported means that the test can't be made here; the text says why.
+// ErrUnsupported means that the test can't run on this machine or as this user.
 var ErrUnsupported = errors.New("not supported")
 
-// Config is a test of probes.
+// Config configures a Test.
 type Config struct {
 	// Kind is one of Kinds.
 	Kind string
-	// Targets is how many probes there are, 1 to MaxTargets; 0: 1,000, or as many as a closed loop needs.
+	// Targets is the number of probes, 1 to MaxTargets. 0 selects a default for the kind and period.
 	Targets int
-	// Period is 100 ms to MaxPeriod; 0 makes a closed loop: the engine asks as fast as it can.
+	// Period is 100 ms to MaxPeriod. 0 selects a closed loop, in which the engine probes as fast as possible.
 	Period time.Duration
-	// Duration is how long is measured, 100 ms to MaxDuration, after Warmup, 0 to MaxDuration; negative: a period and 2 s.
+	// Duration is the length of the measurement window, 100 ms to MaxDuration. Warmup precedes it, and is 0 to MaxDuration. A
+	// negative Warmup selects one period plus 2 s.
 	Duration, Warmup time.Duration
-	// Cores pins the engine to so many processors, and the targets to the others; 0: neither is pinned.
+	// Cores is the number of CPUs to pin the engine to. The targets use the rest. 0 disables pinning.
 	Cores int
-	// Address has the targets; invalid: they are started. Where it is one of loopback each probe has an address of its own, from
-	// this one on.
+	// Address is an existing server to probe. If it is unset, the test starts targets. If it is a loopback address, the probes
+	// use consecutive addresses that start there.
 	Address netip.AddrPort
-	// Runs is how often it is measured, 1 to MaxRuns.
+	// Runs is the number of measurements, 1 to MaxRuns.
 	Runs int
-	// Slow and Failing are percentages of the probes: of them the target answers after SlowBy, or with an error. Only for HTTP
-	// targets that are started.
+	// Slow is the percentage of targets that respond after SlowBy, and Failing the percentage that respond with an error. They
+	// require KindHTTP and no Address.
 	Slow, Failing int
 	SlowBy        time.Duration
-	// Body is how many bytes HTTP and HTTPS targets that are started answer, 0 to MaxBody.
+	// Body is the response size of the test's HTTP and HTTPS targets, 0 to MaxBody bytes.
 	Body int
 	Seed uint64
-	// Profile is the file that a CPU profile of the engine's last run is written to; empty for none.
+	// Profile is an optional output file for a CPU profile of the last run.
 	Profile string
-	// EngineArgv, TargetArgv and Supervisor start the processes; the target's flags are added. See Engine, Serve and
-	// process.Config.
+	// EngineArgv and TargetArgv are commands that call RunEngine and RunTargets. The test appends flags to TargetArgv. Supervisor
+	// is the supervisor's command; see process.Config.
 	EngineArgv, TargetArgv, Supervisor []string
-	// TempDir is where the pods of exec probes are kept; empty: the system's.
+	// TempDir is the parent of the data directory for exec probes. The default is os.TempDir.
 	TempDir string
 }
 
-// check says what is wrong with the configuration, and puts in what is derived.
+// check validates the configuration and fills in defaults.
 func (c *Config) check(engineCPUs int) error {
 	between := func(name string, v, least, most time.Duration) error {
 		if v < least || v > most {
@@ -109,9 +117,9 @@ func (c *Config) check(engineCPUs int) error {
 	case c.Runs < 1 || c.Runs > MaxRuns:
 		return fmt.Errorf("runs %d: must be 1 to %d", c.Runs, MaxRuns)
 	case c.Slow < 0 || c.Failing < 0 || c.Slow+c.Failing > 100:
-		return fmt.Errorf("slow %d and failing %d: must be percentages, 100 at most together", c.Slow, c.Failing)
+		return fmt.Errorf("slow %d and failing %d: must be percentages that add up to at most 100", c.Slow, c.Failing)
 	case c.Slow+c.Failing > 0 && (c.Kind != KindHTTP || c.Address.IsValid()):
-		return errors.New("slow and failing targets are HTTP ones that are started")
+		return errors.New("slow and failing targets require kind http and no address")
 	case c.Body < 0 || c.Body > MaxBody:
 		return fmt.Errorf("body %d: must be 0 to %d bytes", c.Body, MaxBody)
 	case c.Kind == KindExec && c.Address.IsValid():
@@ -119,16 +127,16 @@ func (c *Config) check(engineCPUs int) error {
 	case c.Address.IsValid() && c.Address.Port() == 0:
 		return errors.New("address: the port must be 1 to 65535")
 	case c.Address.Addr().Is6() && c.Address.Addr().IsLoopback() && c.Targets > 1:
-		return errors.New("address: there is one IPv6 loopback address only; use 127.0.0.1")
+		return errors.New("address: there is only one IPv6 loopback address; use 127.0.0.1")
 	case c.Address.Addr().Is4() && c.Address.Addr().IsLoopback() && !lastAddress(c.Address.Addr(), c.Targets).IsLoopback():
-		return fmt.Errorf("address %v: there are not %d addresses of 127.0.0.0/8 from it on", c.Address.Addr(), c.Targets)
+		return fmt.Errorf("address %v: fewer than %d addresses of 127.0.0.0/8 remain; use a lower address", c.Address.Addr(), c.Targets)
 	}
 	return errors.Join(
 		between("duration", c.Duration, minPeriod, MaxDuration), between("warm-up", c.Warmup, 0, MaxDuration), between("slow-by", c.SlowBy, 0, MaxDelay),
 	)
 }
 
-// lastAddress is the address of the last of n probes.
+// lastAddress returns the last of n consecutive IPv4 addresses that start at base.
 func lastAddress(base netip.Addr, n int) netip.Addr {
 	b := base.As4()
 	v := uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
@@ -136,31 +144,31 @@ func lastAddress(base netip.Addr, n int) netip.Addr {
 	return netip.AddrFrom4([4]byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)})
 }
 
-// baseAddress is the first probe's address where targets are started.
+// baseAddress is the address of the first probe if the test starts the targets.
 var baseAddress = netip.MustParseAddr("127.80.0.1")
 
-// Progress is how a test goes.
+// Progress is reported once per second during a Test.
 type Progress struct {
-	// Run is the run under way, from 1, of Runs, each after Warmup.
+	// Run counts from 1 to Runs. Warmup is the length of each run's warm-up.
 	Run, Runs int
 	Warmup    time.Duration
 	Sample    Sample
 }
 
-// Test is a test of probes. Make one with New, and run it once.
+// Test measures the agent's prober. It can be run only once.
 type Test struct {
 	cfg                   Config
 	engineCPUs, otherCPUs []int
 }
 
-// New checks the configuration, and that the test can be made here.
+// New validates cfg and returns the test. The error wraps ErrUnsupported if the current user can't run it.
 func New(cfg Config) (*Test, error) {
 	cpus, err := allowedCPUs()
 	if err != nil {
 		return nil, err
 	}
 	if cfg.Cores < 0 || cfg.Cores > len(cpus) {
-		return nil, fmt.Errorf("cores %d: must be 0 to %d, as many processors as this process may use", cfg.Cores, len(cpus))
+		return nil, fmt.Errorf("cores %d: must be 0 to %d, the number of available CPUs", cfg.Cores, len(cpus))
 	}
 	t := &Test{cfg: cfg}
 	n := len(cpus)
@@ -172,17 +180,17 @@ func New(cfg Config) (*Test, error) {
 		return nil, err
 	}
 	if cfg.Kind == KindExec && os.Geteuid() != 0 {
-		return nil, fmt.Errorf("exec probes run in real pods, for which this user has not the rights: %w", ErrUnsupported)
+		return nil, fmt.Errorf("exec probes run in real pods, which requires root: %w", ErrUnsupported)
 	}
 	return t, nil
 }
 
-// percentOf is that percentage of n, rounded up.
+// percentOf returns the given percentage of n, rounded up.
 func percentOf(n, percent int) int { return (n*percent + 99) / 100 }
 
-// Run measures, and tells progress once a second. The end of ctx ends it early: the result then has what was measured so
-// far, or the error is ErrNoData. An error after the first run comes with the result of those before it. When Run returns, nothing
-// that it has started is left.
+// Run runs the test and calls progress once per second. If ctx is canceled, it returns the measurements so far, or ErrNoData if
+// there are none. After a failure, it returns the completed runs together with the error. All child processes have exited when it
+// returns.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
 	cfg := &t.cfg
 	j := engineJob{
@@ -200,7 +208,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		if err != nil {
 			return nil, err
 		}
-		if err := os.Chmod(dir, 0o711); err != nil { //nolint:gosec // containers run as another user, and go through it
+		if err := os.Chmod(dir, 0o711); err != nil { //nolint:gosec // containers run as another user and must traverse the directory
 			return nil, err
 		}
 		j.DataDir = dir
@@ -226,7 +234,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		if r, samples, failed = t.runAndCount(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) }); r == nil {
 			continue
 		}
-		// A run that was ended early counts only where there is no whole one, and none in which no probe was due.
+		// Skip runs without attempts. Keep an interrupted run only if there is no complete one.
 		if r.Attempts > 0 && (r.Complete || len(runs) == 0) {
 			runs, series = append(runs, *r), append(series, samples)
 		}
@@ -239,7 +247,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	return result, failed
 }
 
-// runAndCount makes one run, and counts the connections that the target has seen meanwhile.
+// runAndCount performs one run and records how many connections the target accepted during it.
 func (t *Test) runAndCount(ctx context.Context, j *engineJob, target *child, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
 	before, err := connections(target)
 	if err != nil {
@@ -255,7 +263,7 @@ func (t *Test) runAndCount(ctx context.Context, j *engineJob, target *child, sam
 	return r, samples, errors.Join(err, unknown)
 }
 
-// startTargets starts the process that answers.
+// startTargets starts the target process and returns its ports by kind.
 func (t *Test) startTargets() (*child, map[string]int64, error) {
 	kinds := []string{t.cfg.Kind}
 	if t.cfg.Kind == KindHTTP {
@@ -273,7 +281,7 @@ func (t *Test) startTargets() (*child, map[string]int64, error) {
 	return p, ports, nil
 }
 
-// connections is how many the targets have seen; 0 where they are not ours.
+// connections returns the number of connections that the target process has accepted, or 0 if target is nil.
 func connections(target *child) (n int64, err error) {
 	if target == nil {
 		return 0, nil
@@ -283,7 +291,7 @@ func connections(target *child) (n int64, err error) {
 	}
 	counts, err := target.receiveCounts()
 	if err != nil {
-		return 0, fmt.Errorf("ask the targets: %w", err)
+		return 0, fmt.Errorf("query the targets: %w", err)
 	}
 	for _, of := range counts {
 		n += of
@@ -291,7 +299,7 @@ func connections(target *child) (n int64, err error) {
 	return n, nil
 }
 
-// runOnce makes one run, with an engine of its own.
+// runOnce performs one run in a new engine process.
 func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
 	p, err := startChild(t.cfg.EngineArgv, t.engineCPUs)
 	if err != nil {
@@ -302,23 +310,23 @@ func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) 
 		if stopped := p.stop(); stopped != nil && err == nil {
 			err = fmt.Errorf("the engine: %w", stopped)
 		}
-		if j.DataDir != "" { // an engine that was killed has left its pods
+		if j.DataDir != "" { // an engine that was killed leaves its pods behind
 			err = errors.Join(err, removePods(j.DataDir, j.Supervisor))
 		}
 	}()
 	if p.send(j) != nil {
-		return nil, nil, fmt.Errorf("the engine ended early: %w", p.exitError())
+		return nil, nil, fmt.Errorf("the engine exited early: %w", p.exitError())
 	}
 	for {
 		line, err := p.lines.ReadBytes('\n')
 		if errors.Is(err, io.EOF) {
-			if ctx.Err() != nil { // before it had begun
+			if ctx.Err() != nil { // interrupted during setup
 				return &engineRun{}, samples, nil
 			}
-			return nil, nil, fmt.Errorf("the engine ended early: %w", p.exitError())
+			return nil, nil, fmt.Errorf("the engine exited early: %w", p.exitError())
 		}
 		if err != nil {
-			return nil, nil, fmt.Errorf("hear from the engine: %w", err)
+			return nil, nil, fmt.Errorf("read from the engine: %w", err)
 		}
 		var s engineMessage
 		if err := json.Unmarshal(line, &s); err != nil {

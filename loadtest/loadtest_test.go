@@ -25,10 +25,10 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 )
 
-// TestMain makes this binary the processes of a test too, by its first argument.
+// TestMain also runs this binary as the child process that the first argument names.
 func TestMain(m *testing.M) {
 	part := ""
-	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // as muster's own parts are called
+	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // accept muster's command line, which Peers uses
 		os.Args = slices.Delete(os.Args, 1, 2)
 	}
 	if len(os.Args) > 1 {
@@ -82,7 +82,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// config is a short test.
+// config returns the configuration of a short probe test.
 func config(kind string) Config {
 	self, err := os.Executable()
 	if err != nil {
@@ -102,8 +102,8 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 	return t.Run(ctx, progress)
 }
 
-// retry runs something again, twice at most, that went wrong: other programs may have held the machine up for a second, while what
-// is wrong with the product is so each time.
+// retry calls run up to three times, until it returns no problem. A busy machine can spoil one measurement, but a real bug fails
+// every time.
 func retry(t *testing.T, run func() (wrong string)) {
 	t.Helper()
 	for n := 1; ; n++ {
@@ -119,7 +119,7 @@ func retry(t *testing.T, run func() (wrong string)) {
 	}
 }
 
-// probes runs a test that must succeed.
+// probes runs a probe test and fails t on error.
 func probes(t *testing.T, cfg Config) *Result {
 	t.Helper()
 	r, err := start(t.Context(), cfg, func(Progress) {})
@@ -136,7 +136,7 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 			var r *Result
 			retry(t, func() string {
 				if r = probes(t, config(kind)); r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
-					return fmt.Sprintf("%v probes a second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
+					return fmt.Sprintf("%v probes per second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
 				}
 				return ""
 			})
@@ -144,7 +144,7 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 				t.Errorf("implausible: cpu %v µs, anon %d, rss %d, latency %s", r.CPU, r.Anon, r.RSS, r.Latency.text())
 			}
 			if seen := *r.ConnectionsPerAttempt; seen < 0.9 || seen > 1.2 {
-				t.Errorf("the targets have seen %v connections an attempt", seen)
+				t.Errorf("the targets have seen %v connections per attempt", seen)
 			}
 			if *r.Lag.Max < *r.Lag.P50 || *r.SlotMaxOverMean < 1 || r.EnginePeriod != 0.1 {
 				t.Errorf("implausible: lag %s, spread %v, period %v", r.Lag.text(), *r.SlotMaxOverMean, r.EnginePeriod)
@@ -153,7 +153,7 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 	}
 }
 
-func TestAClosedLoopAsksMoreThanAnyPeriodWould(t *testing.T) {
+func TestClosedLoopResult(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindTCP)
 	cfg.Period, cfg.Targets, cfg.Cores, cfg.Runs, cfg.Duration = 0, 0, 1, 3, 300*time.Millisecond
@@ -169,7 +169,7 @@ func TestAClosedLoopAsksMoreThanAnyPeriodWould(t *testing.T) {
 	}
 }
 
-func TestSlowAndFailingTargetsAreSeen(t *testing.T) {
+func TestResultShowsSlowAndFailingTargets(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Slow, cfg.Failing = 50, 25
@@ -183,7 +183,7 @@ func TestSlowAndFailingTargetsAreSeen(t *testing.T) {
 	}
 }
 
-func TestGivenTargetsAreProbedAtTheirAddresses(t *testing.T) {
+func TestProbesExistingTarget(t *testing.T) {
 	t.Parallel()
 	target, err := Target{Kind: KindTCP}.Listen()
 	if err != nil {
@@ -197,7 +197,7 @@ func TestGivenTargetsAreProbedAtTheirAddresses(t *testing.T) {
 	cfg.Address = netip.AddrPortFrom(netip.MustParseAddr("127.90.0.1"), uint16(target.Port))
 	retry(t, func() string {
 		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 50 || r.ConnectionsPerAttempt != nil {
-			return fmt.Sprintf("%v probes a second, %d failed, connections %v", r.ProbesPerSecond, r.Failed, r.ConnectionsPerAttempt)
+			return fmt.Sprintf("%v probes per second, %d failed, connections %v", r.ProbesPerSecond, r.Failed, r.ConnectionsPerAttempt)
 		}
 		return ""
 	})
@@ -210,7 +210,7 @@ func TestGivenTargetsAreProbedAtTheirAddresses(t *testing.T) {
 	}
 }
 
-func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
+func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds the supervisor")
 	}
@@ -218,7 +218,7 @@ func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
 	cfg.Targets, cfg.TempDir = 4, t.TempDir()
 	if os.Geteuid() != 0 {
 		if _, err := New(cfg); !errors.Is(err, ErrUnsupported) {
-			t.Errorf("as an ordinary user: %v, want it refused", err)
+			t.Errorf("as a non-root user: %v, want ErrUnsupported", err)
 		}
 		return
 	}
@@ -228,7 +228,7 @@ func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
 	cfg.Supervisor = []string{containertest.BuildSupervisor(t)}
 	retry(t, func() string {
 		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 5 || r.CPUCommands == nil || *r.CPUCommands < 10 {
-			return fmt.Sprintf("%v probes a second, %d failed, commands %v", r.ProbesPerSecond, r.Failed, r.CPUCommands)
+			return fmt.Sprintf("%v probes per second, %d failed, commands %v", r.ProbesPerSecond, r.Failed, r.CPUCommands)
 		}
 		return ""
 	})
@@ -240,7 +240,7 @@ func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
 	}
 }
 
-func TestATestThatIsEndedTellsWhatItHas(t *testing.T) {
+func TestInterruptedTestReturnsPartialResult(t *testing.T) {
 	cfg := config(KindHTTP)
 	cfg.Duration, cfg.Runs = time.Hour, 3
 	ctx, cancel := context.WithCancel(t.Context())
@@ -261,17 +261,17 @@ func TestATestThatIsEndedTellsWhatItHas(t *testing.T) {
 	}
 }
 
-func TestAFailureCostsNoneOfTheRunsBeforeIt(t *testing.T) {
+func TestFailureKeepsEarlierRuns(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindTCP)
-	cfg.Runs, cfg.Profile = 3, "/no/such/profile" // that is the last run's
+	cfg.Runs, cfg.Profile = 3, "/no/such/profile" // only the last run writes the profile
 	r, err := start(t.Context(), cfg, func(Progress) {})
 	if err == nil || !strings.Contains(err.Error(), cfg.Profile) || r == nil || len(r.Runs) != 2 || !r.Interrupted {
 		t.Errorf("%+v, %v; want two runs, and the error", r, err)
 	}
 }
 
-func TestATestThatIsEndedInItsWarmUpHasMeasuredNothing(t *testing.T) {
+func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Warmup = time.Hour
@@ -281,7 +281,7 @@ func TestATestThatIsEndedInItsWarmUpHasMeasuredNothing(t *testing.T) {
 	}
 }
 
-func TestNothingOutlivesATesterThatIsKilled(t *testing.T) {
+func TestChildrenExitWhenParentIsKilled(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -325,7 +325,7 @@ func TestNothingOutlivesATesterThatIsKilled(t *testing.T) {
 	}
 }
 
-// alive tells whether a process runs, and is no zombie that nobody collects.
+// alive reports whether a process exists and is not a zombie.
 func alive(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -335,7 +335,7 @@ func alive(pid int) bool {
 	return !strings.HasPrefix(rest, "Z")
 }
 
-// children are the processes that a process has started with that first argument.
+// children returns the child processes of parent whose first argument is arg.
 func children(t *testing.T, parent int, arg string) (pids []int) {
 	t.Helper()
 	forEachProcess(t, func(pid int, argv []string) {
@@ -348,7 +348,7 @@ func children(t *testing.T, parent int, arg string) (pids []int) {
 	return pids
 }
 
-// processesWith are the processes that have a text in their command line.
+// processesWith returns the live processes whose command line contains text.
 func processesWith(t *testing.T, text string) (pids []int) {
 	t.Helper()
 	forEachProcess(t, func(pid int, argv []string) {
@@ -374,27 +374,27 @@ func forEachProcess(t *testing.T, see func(pid int, argv []string)) {
 	}
 }
 
-func TestWhatMakesNoSenseIsRefused(t *testing.T) {
+func TestRejectsInvalidConfig(t *testing.T) {
 	for want, change := range map[string]func(*Config){
-		`kind "udp"`:       func(c *Config) { c.Kind = "udp" },
-		"targets -1":       func(c *Config) { c.Targets = -1 },
-		"targets 200001":   func(c *Config) { c.Targets = MaxTargets + 1 },
-		"period 99ms":      func(c *Config) { c.Period = 99 * time.Millisecond },
-		"period 2h0m0s":    func(c *Config) { c.Period = 2 * time.Hour },
-		"duration 0s":      func(c *Config) { c.Duration = 0 },
-		"warm-up 25h0m0s":  func(c *Config) { c.Warmup = 25 * time.Hour },
-		"cores -1":         func(c *Config) { c.Cores = -1 },
-		"cores 4096":       func(c *Config) { c.Cores = 4096 },
-		"runs 0":           func(c *Config) { c.Runs = 0 },
-		"slow-by 2m0s":     func(c *Config) { c.SlowBy = 2 * time.Minute },
-		"slow 60":          func(c *Config) { c.Slow, c.Failing = 60, 50 },
-		"body 10241":       func(c *Config) { c.Body = MaxBody + 1 },
-		"are HTTP ones":    func(c *Config) { c.Kind, c.Slow = KindTCP, 1 },
-		"have no address":  func(c *Config) { c.Kind, c.Address = KindExec, netip.MustParseAddrPort("127.0.0.1:1") },
-		"port must be":     func(c *Config) { c.Address = netip.MustParseAddrPort("127.0.0.1:0") },
-		"one IPv6":         func(c *Config) { c.Address = netip.MustParseAddrPort("[::1]:80") },
-		"20 addresses of":  func(c *Config) { c.Address = netip.MustParseAddrPort("127.255.255.250:80") },
-		"1h0m0s, or 0 for": func(c *Config) { c.Period = -1 },
+		`kind "udp"`:        func(c *Config) { c.Kind = "udp" },
+		"targets -1":        func(c *Config) { c.Targets = -1 },
+		"targets 200001":    func(c *Config) { c.Targets = MaxTargets + 1 },
+		"period 99ms":       func(c *Config) { c.Period = 99 * time.Millisecond },
+		"period 2h0m0s":     func(c *Config) { c.Period = 2 * time.Hour },
+		"duration 0s":       func(c *Config) { c.Duration = 0 },
+		"warm-up 25h0m0s":   func(c *Config) { c.Warmup = 25 * time.Hour },
+		"cores -1":          func(c *Config) { c.Cores = -1 },
+		"cores 4096":        func(c *Config) { c.Cores = 4096 },
+		"runs 0":            func(c *Config) { c.Runs = 0 },
+		"slow-by 2m0s":      func(c *Config) { c.SlowBy = 2 * time.Minute },
+		"slow 60":           func(c *Config) { c.Slow, c.Failing = 60, 50 },
+		"body 10241":        func(c *Config) { c.Body = MaxBody + 1 },
+		"require kind http": func(c *Config) { c.Kind, c.Slow = KindTCP, 1 },
+		"have no address":   func(c *Config) { c.Kind, c.Address = KindExec, netip.MustParseAddrPort("127.0.0.1:1") },
+		"port must be":      func(c *Config) { c.Address = netip.MustParseAddrPort("127.0.0.1:0") },
+		"one IPv6":          func(c *Config) { c.Address = netip.MustParseAddrPort("[::1]:80") },
+		"20 addresses of":   func(c *Config) { c.Address = netip.MustParseAddrPort("127.255.255.250:80") },
+		"1h0m0s, or 0 for":  func(c *Config) { c.Period = -1 },
 	} {
 		cfg := config(KindHTTP)
 		change(&cfg)
@@ -404,11 +404,11 @@ func TestWhatMakesNoSenseIsRefused(t *testing.T) {
 	}
 }
 
-func TestAPartThatDiesIsToldWithItsWords(t *testing.T) {
+func TestChildFailureIncludesStderr(t *testing.T) {
 	dying := []string{"/bin/sh", "-c", "echo no luck >&2; exit 3"}
 	for want, change := range map[string]func(*Config){
-		"the engine ended early: exit status 3: no luck":  func(c *Config) { c.EngineArgv = dying },
-		"the engine ended early: it said nothing":         func(c *Config) { c.EngineArgv = []string{"/bin/sh", "-c", "read job"} },
+		"the engine exited early: exit status 3: no luck": func(c *Config) { c.EngineArgv = dying },
+		"the engine exited early: no error was reported":  func(c *Config) { c.EngineArgv = []string{"/bin/sh", "-c", "read job"} },
 		"start the targets: exit status 3: no luck":       func(c *Config) { c.TargetArgv = dying },
 		"start [/no/such/engine]: fork/exec /no/such/eng": func(c *Config) { c.EngineArgv = []string{"/no/such/engine"} },
 	} {
@@ -420,16 +420,15 @@ func TestAPartThatDiesIsToldWithItsWords(t *testing.T) {
 	}
 }
 
-// update writes testdata anew.
-var update = flag.Bool("update", false, "write testdata anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
-func TestTheResultHasTheSameKeysAlways(t *testing.T) {
+func TestResultHasStableJSONKeys(t *testing.T) {
 	t.Parallel()
 	open, cfg := probes(t, config(KindTCP)), config(KindTCP)
 	cfg.Period, cfg.Targets = 0, 10
 	closed := probes(t, cfg)
 	if asked := closed.ProbesPerSecond; closed.Saturated != (asked < 95) { // a busy machine may be too slow for ten probes
-		t.Errorf("saturated %v at %v of 100 probes a second", closed.Saturated, asked)
+		t.Errorf("saturated %v at %v of 100 probes per second", closed.Saturated, asked)
 	}
 	if keys(t, open) != keys(t, closed) {
 		t.Errorf("an open loop has\n%s\na closed one\n%s", keys(t, open), keys(t, closed))
@@ -449,7 +448,7 @@ func TestTheResultHasTheSameKeysAlways(t *testing.T) {
 	}
 }
 
-// keys are the paths of all the keys of a value's JSON, a line each.
+// keys returns the sorted paths of all JSON keys of v, one per line.
 func keys(t *testing.T, v any) string {
 	t.Helper()
 	b, err := json.Marshal(v)
@@ -481,7 +480,7 @@ func keys(t *testing.T, v any) string {
 	return strings.Join(slices.Compact(all), "")
 }
 
-func TestTheReportNeedsNothingFromElsewhere(t *testing.T) {
+func TestReportIsSelfContained(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Runs = 2
@@ -496,14 +495,14 @@ func TestTheReportNeedsNothingFromElsewhere(t *testing.T) {
 			t.Errorf("the page has %q", never)
 		}
 	}
-	for _, want := range []string{"var uPlot=", "Leon Sorokin", "default-src 'none'", r.Machine.Kernel, r.Version, `"lag_p99_ms"`, `"percentile":99.9`, "probes a second"} {
+	for _, want := range []string{"var uPlot=", "Leon Sorokin", "default-src 'none'", r.Machine.Kernel, r.Version, `"lag_p99_ms"`, `"percentile":99.9`, "probes per second"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
 }
 
-func TestATargetAnswersAtEveryLoopbackAddress(t *testing.T) {
+func TestTargetRespondsOnEveryLoopbackAddress(t *testing.T) {
 	for _, kind := range []string{KindHTTP, KindFailing, KindSlow} {
 		target, err := Target{Kind: kind, Delay: 20 * time.Millisecond, Body: 2048}.Listen()
 		if err != nil {
@@ -518,7 +517,7 @@ func TestATargetAnswersAtEveryLoopbackAddress(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", kind, err)
 			}
-			for _, part := range []string{"GET / HTTP/1.1\r\nHo", "st: x\r\n\r\n"} { // in two segments
+			for _, part := range []string{"GET / HTTP/1.1\r\nHo", "st: x\r\n\r\n"} { // split the request across two writes
 				if _, err := io.WriteString(conn, part); err != nil {
 					t.Fatal(err)
 				}
@@ -539,9 +538,9 @@ func TestATargetAnswersAtEveryLoopbackAddress(t *testing.T) {
 	}
 }
 
-func TestATargetThatCanNotBeIsRefused(t *testing.T) {
+func TestListenRejectsUnknownKindAndUsedPort(t *testing.T) {
 	if _, err := (Target{Kind: "udp"}).Listen(); err == nil {
-		t.Error("a kind that there is not is served")
+		t.Error("an unknown kind was accepted")
 	}
 	taken, err := net.Listen("tcp4", "0.0.0.0:0")
 	if err != nil {

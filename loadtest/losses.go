@@ -16,36 +16,37 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// This file has what comes in churn after single pods: a Deployment's rollout, and the loss of nodes. A coordinator that was given has
-// other nodes and pods, and is spared both.
+// This file has the last two steps of the churn phase: a Deployment rollout and the loss of nodes. Both are skipped for an
+// external coordinator, which also manages real nodes and pods.
 
 const (
-	// deployedDivisor is which part of the pods belongs to a Deployment, maxDeployed how many at most, lost which part of the agents is lost, spare which part more pods
-	// each agent takes than its share at least, for those of the others.
+	// A tenth of the pods, up to maxDeployed, belong to the Deployment. The test loses 1% of the agents. Each agent has at least
+	// 10% spare capacity for the pods of lost agents.
 	deployedDivisor, maxDeployed, lostDivisor, spareDivisor = 10, 5000, 100, 10
-	// deployment is its name, and that of its label.
+	// deployment is the name of the Deployment and the key of its selector label.
 	deployment = "rolled"
-	// rolloutTimeout is how long a rollout may take, and pods to leave nodes that are lost.
+	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort is one of loopback that refuses: a lost node's guard is asked there, and nothing is left of it.
+	// closedPort refuses connections. It is the guard address of the nodes that will be lost.
 	closedPort = "127.0.0.1:1"
 )
 
-// serveFakeGuard answers for the guards of all nodes but those that are to be lost: their agents run.
+// serveFakeGuard starts a server that responds like a guard whose agent is running. All simulated nodes share it, except those
+// that will be lost.
 func serveFakeGuard() (net.Listener, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	answer := fence.GuardStatus{BootID: "simulated", Agent: fence.AgentRunning, Supervisors: 1}.String() + "\n"
-	go func() { // ends with l
+	go func() { // exits when l is closed
 		for {
 			conn, err := l.Accept()
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
 			if err == nil {
-				_, _ = io.WriteString(conn, answer) // who asks and goes is told nothing
+				_, _ = io.WriteString(conn, answer) // the client may have disconnected
 				conn.Close()
 			}
 		}
@@ -53,7 +54,7 @@ func serveFakeGuard() (net.Listener, error) {
 	return l, nil
 }
 
-// rolloutPods is how many pods belong to the Deployment, and losing how many agents are to be lost: the last ones.
+// rolloutPods returns the number of pods that belong to the Deployment.
 func (f *fleet) rolloutPods() int {
 	if !f.job.Churn || f.job.External != nil {
 		return 0
@@ -61,6 +62,7 @@ func (f *fleet) rolloutPods() int {
 	return min(maxDeployed, max(1, f.job.Agents*f.job.Pods/deployedDivisor))
 }
 
+// nodesToLose returns the number of agents that loseNodes disconnects. They are at the end of f.agents.
 func (f *fleet) nodesToLose() int {
 	if !f.job.Churn || f.job.External != nil || f.job.Agents < 2 {
 		return 0
@@ -68,7 +70,7 @@ func (f *fleet) nodesToLose() int {
 	return max(1, f.job.Agents/lostDivisor)
 }
 
-// podCapacity is how many pods each agent takes.
+// podCapacity returns the maximum number of pods per agent.
 func (f *fleet) podCapacity() int {
 	if f.nodesToLose() == 0 {
 		return f.job.Pods
@@ -77,7 +79,7 @@ func (f *fleet) podCapacity() int {
 	return max(f.job.Pods+max(1, f.job.Pods/spareDivisor), (all+left-1)/left)
 }
 
-// deploy makes the Deployment, or has its pods replaced by others of that version.
+// deploy creates or updates the Deployment. A new version triggers a rollout.
 func (f *fleet) deploy(ctx context.Context, version string) error {
 	n := f.rolloutPods()
 	if n == 0 {
@@ -99,11 +101,11 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 	})
 }
 
-// rollOut replaces the Deployment's pods, and returns how long it took until the last was ready.
+// rollOut replaces the Deployment's pods and returns the time until all new pods were ready.
 func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	if err := f.deploy(ctx, "2"); err != nil {
-		return 0, fmt.Errorf("roll the Deployment out: %w", err)
+		return 0, fmt.Errorf("update the Deployment: %w", err)
 	}
 	n := int32(f.rolloutPods())
 	err := f.waitFor(ctx, "the Deployment's rollout", func() (string, error) {
@@ -117,8 +119,8 @@ func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	return time.Since(began), err
 }
 
-// loseNodes has the last agents go without a word, and nothing be left of their machines but the kernel. It returns how long after that all their
-// pods, and how many, were with others. The nodes are then taken away.
+// loseNodes abruptly disconnects the last agents, waits until their pods are reassigned, and deletes their nodes. It returns the
+// number of moved pods and the time that the move took.
 func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, err error) {
 	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.nodesToLose()
 	gone := f.agents[first:]
@@ -144,7 +146,7 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, er
 	return pods, took, err
 }
 
-// waitFor asks until nothing is missing any more.
+// waitFor polls missing until it returns an empty string. Other strings are shown as progress.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
 	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
 	for end := reported.Add(limit); ; {
@@ -167,10 +169,10 @@ func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string
 	}
 }
 
-// errLost is what a lost agent's connections meet.
+// errLost is the dial error of a lost agent.
 var errLost = errors.New("the node is lost")
 
-// lose ends the agent's connection, and every other that it opens.
+// lose closes the agent's connection and prevents it from reconnecting.
 func (a *simulatedAgent) lose() {
 	a.mu.Lock()
 	a.lost = true
@@ -178,7 +180,7 @@ func (a *simulatedAgent) lose() {
 	a.cut()
 }
 
-// setConn takes a connection in, unless the agent is lost.
+// setConn records a new connection. If the agent is lost, it closes the connection and returns errLost.
 func (a *simulatedAgent) setConn(conn *grpc.ClientConn) (*grpc.ClientConn, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

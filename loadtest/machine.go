@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// selfCPUTime is what this process has used, user and system time of all its threads.
+// selfCPUTime returns the user and system time of this process.
 func selfCPUTime() time.Duration {
 	var u unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
@@ -46,12 +46,12 @@ func processorTimeOf(pid int) (time.Duration, error) {
 // ticksPerSecond is the kernel's USER_HZ, which is 100 on every architecture that muster runs on.
 const ticksPerSecond = 100
 
-// procMemory is what a process has in memory, in bytes, and how much of that is anonymous.
+// procMemory is the resident memory of a process and its anonymous part, in bytes.
 type procMemory struct{ rss, anon int64 }
 
-// selfMemory is what this process has.
+// selfMemory returns the memory usage of this process.
 func selfMemory() (rss, anon int64) {
-	m, _ := memoryOf(os.Getpid()) // one's own can be read
+	m, _ := memoryOf(os.Getpid()) // a process can always read its own status
 	return m.rss, m.anon
 }
 
@@ -75,7 +75,7 @@ func memoryOf(pid int) (procMemory, error) {
 	return procMemory{kib("VmRSS"), kib("RssAnon")}, nil
 }
 
-// Machine is where a test has run.
+// Machine describes the machine that ran a test.
 type Machine struct {
 	CPU         string `json:"cpu"`
 	CPUs        int    `json:"cpus"`
@@ -83,13 +83,13 @@ type Machine struct {
 	Kernel      string `json:"kernel"`
 	Arch        string `json:"arch"`
 	Go          string `json:"go"`
-	// LoadBefore and LoadAfter are the load averages of the last minute when the test began and ended: much more than the test's
-	// own means that others used the machine.
+	// LoadBefore and LoadAfter are the one-minute load averages at the start and end of the test. Unexpectedly high values
+	// indicate that other programs were running.
 	LoadBefore float64 `json:"load_before"`
 	LoadAfter  float64 `json:"load_after"`
 }
 
-// thisMachine describes it, the load before among it.
+// thisMachine describes the local machine. The caller sets LoadAfter.
 func thisMachine() Machine {
 	m := Machine{CPU: "unknown", CPUs: runtime.NumCPU(), Arch: runtime.GOARCH, Go: runtime.Version(), LoadBefore: loadAverage()}
 	if b, err := os.ReadFile("/proc/cpuinfo"); err == nil {
@@ -111,7 +111,8 @@ func thisMachine() Machine {
 	return m
 }
 
-// trackUtilization begins to look at the processors; busy is the part of their time, 0 to 1, that anybody has used since.
+// trackUtilization returns a function that computes the utilization of the allowed CPUs since this call, from 0 to 1. It includes
+// all processes.
 func trackUtilization() (busy func() (float64, error), err error) {
 	cpus, err := allowedCPUs()
 	if err != nil {
@@ -135,7 +136,7 @@ func trackUtilization() (busy func() (float64, error), err error) {
 	}, err
 }
 
-// loadAverage is the load average of the last minute; 0 where it is unknown.
+// loadAverage returns the one-minute load average, or 0 if it is unknown.
 func loadAverage() float64 {
 	b, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

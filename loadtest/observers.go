@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// observers are clients of the coordinator that comes after one that was killed. One asks for the status again and again, one watches
-// every probe, one every node. They are not in the process of the agents, which yields its processors and has thousands of sessions to open.
+// observers are three API clients that measure the coordinator's recovery after a kill. They poll the status, watch all probes
+// and watch all nodes. They run in the parent process, because the agents' process is busy reconnecting and may have a low
+// priority.
 type observers struct {
 	target clientconfig.Context
 	killed time.Time
@@ -23,38 +24,38 @@ type observers struct {
 
 	mu      sync.Mutex
 	tracker *recoveryTracker
-	// result has what is not the judge's.
+	// result has the observations that the tracker does not cover.
 	result observations
 }
 
-// observations is what they were told. Times are since the kill.
+// observations are the measurements of the observers. Times are since the kill.
 type observations struct {
-	// ServingAfter is when the coordinator did.
+	// ServingAfter is the time until the new coordinator was serving.
 	ServingAfter time.Duration
-	// Polled is what the one who asks was told, the others are what the one who watches the probes was: when the last verdict was right, how
-	// many were so after a period, were not any more, never were, and are not at the end. Watches is how often that watch was opened.
+	// Polled comes from the status poller, and the other fields from the probe watch; see RestartResult. Wrong counts the
+	// verdicts that are incorrect or missing at the end.
 	Polled                              pollResult
 	LastVerdict                         time.Duration
 	LateVerdicts, Flips, Missing, Wrong int
 	Watches                             int
-	// NodeFlips are verdicts of nodes but Ready, Causes the coordinator's for those, maxCauses at most.
+	// NodeFlips counts node updates with a verdict other than Ready. Causes breaks them down, with at most maxCauses keys.
 	NodeFlips int
 	Causes    map[string]int
 }
 
 const maxCauses = 20
 
-// startObservers begins, with probes whose verdicts are all success in truth.
+// startObservers starts the observers. They expect the given number of probes, all with the verdict success.
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
 	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes, o.watchNodes} {
-		o.running.Go(func() { _ = see(ctx) }) // only a client config that does not parse fails, and this one has served before
+		o.running.Go(func() { _ = see(ctx) }) // only an invalid client config causes an error, and this config has already worked
 	}
 	return o
 }
 
-// finish ends them, and returns what they were told. It may be called again.
+// finish stops the observers and returns their observations. It may be called more than once.
 func (o *observers) finish() observations {
 	o.stop()
 	o.running.Wait()
@@ -63,14 +64,13 @@ func (o *observers) finish() observations {
 	return out
 }
 
-// setServingAfter notes when the coordinator served.
 func (o *observers) setServingAfter(after time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.result.ServingAfter = after
 }
 
-// recovered tells whether every probe has been right for the one who watches.
+// recovered reports whether the watch has delivered the correct verdict of every probe at least once.
 func (o *observers) recovered() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -123,7 +123,7 @@ func (o *observers) watchNodes(ctx context.Context) error {
 	})
 }
 
-// fastPollInterval is the pause between two questions until all is right, slowPollInterval after that.
+// The status is polled at the fast interval until all verdicts are correct, and at the slow interval afterwards.
 const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
 
 func (o *observers) pollStatus(ctx context.Context) error {
@@ -145,15 +145,16 @@ func (o *observers) pollStatus(ctx context.Context) error {
 	}
 }
 
-// pollResult is what somebody is told who asks for the status again and again after a coordinator was killed.
+// pollResult summarizes the responses of GetStatus after the coordinator was killed.
 type pollResult struct {
-	// CorrectAfter is how long after the kill every probe's verdict was success, as in truth; 0: it never was.
+	// CorrectAfter is the time from the kill until all verdicts were success, or 0 if that never happened.
 	CorrectAfter time.Duration
-	// Wrong is how many verdicts were failure in one answer, or not success after Right: the most of all answers.
+	// Wrong is the highest number of wrong verdicts in one response. A failure is always wrong. After CorrectAfter, unknown and
+	// missing verdicts are wrong too.
 	Wrong int
 }
 
-// observe takes an answer, at so long after the kill. It knows no clock.
+// observe records the verdict counts of a response that arrived at the given time after the kill.
 func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
 	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
 	if a.CorrectAfter > 0 {
@@ -164,15 +165,15 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 	a.Wrong = max(a.Wrong, failure)
 }
 
-// recoveryTracker counts how verdicts come back after a coordinator was killed: all are success in truth. It knows no clock.
+// recoveryTracker tracks how watched verdicts recover after the coordinator was killed. The correct verdict is always success.
 type recoveryTracker struct {
-	// period is how long after the kill a verdict may be unknown; expected is how many probes there are.
+	// period is how long a verdict may stay unknown after the kill. expected is the number of probes.
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
-	// last is when the last one was right for the first time; late are those that were so after period, flips are verdicts that
-	// were wrong, or unknown once they had been right.
+	// last is the time at which the slowest verdict first became correct. late counts verdicts that took longer than period.
+	// flips counts failures and changes from correct to unknown.
 	last        time.Duration
 	late, flips int
 }
@@ -181,7 +182,7 @@ func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
 	return &recoveryTracker{period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}}
 }
 
-// observe takes what a watcher is told of a probe, at so long after the kill. A probe that is gone is unknown.
+// observe records a verdict that arrived at the given time after the kill. Callers pass unknown for a deleted probe.
 func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
 		j.correct[k] = true
@@ -199,10 +200,10 @@ func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at t
 	j.correct[k] = false
 }
 
-// missing are the probes that have never been right.
+// missing returns the number of probes whose verdict was never correct.
 func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }
 
-// wrong are those that are not right now.
+// wrong returns the number of probes whose verdict is currently incorrect or missing.
 func (j *recoveryTracker) wrong() int {
 	n := j.missing()
 	for k := range j.everCorrect {

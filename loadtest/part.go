@@ -17,29 +17,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// defaultStopTimeout is how long most parts may take to end once they were asked to.
+// defaultStopTimeout leaves a child enough time to remove its pods.
 const defaultStopTimeout = 2 * removeTimeout
 
-// child is a process of the test. It ends when its stdin does, so none outlives this process, however that ends.
+// child is a subprocess that exchanges lines of JSON with this process. It exits when its stdin is closed, so it also exits if
+// this process is killed.
 type child struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	lines  *bufio.Reader
 	stderr *tailBuffer
-	// stopTimeout is how long it may take to end once it was asked to.
+	// stopTimeout is how long stop waits before it kills the process.
 	stopTimeout time.Duration
 }
 
-// startChild starts one, on these processors; none: wherever it may run.
+// startChild starts a child process. If cpus is not empty, it pins the process to them.
 func startChild(argv []string, cpus []int) (*child, error) {
-	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // it is this program itself
-	// Ctrl-C is for this process alone: it asks the parts to end, and what they have measured by then is shown.
+	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // the test's own programs
+	// A separate process group shields the child from Ctrl-C. The parent stops it and collects the partial results.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = os.Environ()
 	if len(cpus) > 0 {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMAXPROCS=%d", len(cpus)))
 	}
-	cmd.WaitDelay = time.Second // what it has left running may hold its stderr
+	cmd.WaitDelay = time.Second // the child's descendants may keep stderr open
 	p := &child{cmd: cmd, stderr: &tailBuffer{}, stopTimeout: defaultStopTimeout}
 	cmd.Stderr = p.stderr
 	stdin, err := cmd.StdinPipe()
@@ -57,15 +58,15 @@ func startChild(argv []string, cpus []int) (*child, error) {
 	return p, nil
 }
 
-// lowerPriority has the part yield its processors to others from now on: its group is its own, and has all of its threads.
+// lowerPriority lowers the child's scheduling priority. It addresses the process group, to include all threads.
 func (p *child) lowerPriority() error {
 	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, lowPriorityNice))
 }
 
-// lowPriorityNice is the niceness of who yields: it gets a tenth of what another wants, too.
+// lowPriorityNice gives a thread about a tenth of the normal CPU weight.
 const lowPriorityNice = 10
 
-// startOn starts a command that inherits these processors from the thread that starts it.
+// startOn starts cmd on the given CPUs. It temporarily pins the calling thread, whose affinity the new process inherits.
 func startOn(cpus []int, cmd *exec.Cmd) error {
 	if len(cpus) == 0 {
 		return cmd.Start()
@@ -74,23 +75,23 @@ func startOn(cpus []int, cmd *exec.Cmd) error {
 	defer runtime.UnlockOSThread()
 	var was, want unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &was); err != nil {
-		return fmt.Errorf("find the processors: %w", err)
+		return fmt.Errorf("get CPU affinity: %w", err)
 	}
 	for _, c := range cpus {
 		want.Set(c)
 	}
 	if err := unix.SchedSetaffinity(0, &want); err != nil {
-		return fmt.Errorf("pin to processors %v: %w", cpus, err)
+		return fmt.Errorf("pin to CPUs %v: %w", cpus, err)
 	}
 	err := cmd.Start()
 	return errors.Join(err, unix.SchedSetaffinity(0, &was))
 }
 
-// allowedCPUs are those that this process may use.
+// allowedCPUs returns the CPUs that this process may run on.
 func allowedCPUs() ([]int, error) {
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &set); err != nil {
-		return nil, fmt.Errorf("find the processors: %w", err)
+		return nil, fmt.Errorf("get CPU affinity: %w", err)
 	}
 	var cpus []int
 	for i := range len(set) * 64 {
@@ -110,7 +111,7 @@ func (p *child) receiveCounts() (counts map[string]int64, err error) {
 	return counts, err
 }
 
-// send tells the part something, a line of JSON.
+// send writes v to the child as one line of JSON.
 func (p *child) send(v any) error {
 	line, err := json.Marshal(v)
 	if err == nil {
@@ -119,10 +120,10 @@ func (p *child) send(v any) error {
 	return err
 }
 
-// closeStdin ends the part's stdin, which ends it.
+// closeStdin signals the child to exit, without waiting.
 func (p *child) closeStdin() { p.stdin.Close() }
 
-// stop ends the part and waits for it. An error has the end of what it said on stderr.
+// stop closes the child's stdin and waits for it to exit. The error includes the end of its stderr.
 func (p *child) stop() error {
 	p.closeStdin()
 	kill := time.AfterFunc(p.stopTimeout, func() { _ = p.cmd.Process.Kill() })
@@ -135,10 +136,10 @@ func (p *child) stop() error {
 	return err
 }
 
-// exitError is why a part has ended that was not asked to.
-func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("it said nothing")) }
+// exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
+func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
-// tailBuffer keeps the end of what is written to it.
+// tailBuffer is a writer that keeps the last 4 KiB. It is safe for concurrent use.
 type tailBuffer struct{ last []byte }
 
 func (t *tailBuffer) Write(b []byte) (int, error) {

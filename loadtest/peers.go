@@ -16,24 +16,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The probers that are measured beside each other.
+// Names of the compared probers.
 const (
 	Muster   = "muster"
 	Kubelet  = "kubelet"
 	Blackbox = "blackbox_exporter"
 )
 
-// Load is what every prober is to do: so many probes of a kind, each once a period.
+// Load is a workload that each prober runs in a comparison.
 type Load struct {
 	// Kind is KindHTTP or KindTCP.
 	Kind string
 	// Targets is 1 to MaxTargets.
 	Targets int
-	// Period is whole seconds, for the kubelet knows no others: 1 s to MaxPeriod.
+	// Period is 1 s to MaxPeriod. It must be whole seconds, as the kubelet requires.
 	Period time.Duration
 }
 
-// ParseLoad reads a load's text, such as http:10000:10s.
+// ParseLoad parses KIND:TARGETS:PERIOD, for example http:10000:10s.
 func ParseLoad(text string) (Load, error) {
 	kind, rest, _ := strings.Cut(text, ":")
 	number, every, _ := strings.Cut(rest, ":")
@@ -58,35 +58,35 @@ func (l Load) check() error {
 	return nil
 }
 
-// String is what ParseLoad reads.
+// String returns the format that ParseLoad accepts.
 func (l Load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
 
-// wantRate is how many attempts a second are to be made.
+// wantRate returns the number of attempts per second that the load demands.
 func (l Load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
-// DefaultLoads are a large node and a smaller one, and more than most probers can ask on one processor.
+// DefaultLoads model a large node and a smaller one. The last load exceeds what most probers can do on one CPU.
 var DefaultLoads = []Load{
 	{KindHTTP, 10_000, 10 * time.Second}, {KindHTTP, 1000, 10 * time.Second},
 	{KindTCP, 10_000, 10 * time.Second}, {KindTCP, 1000, 10 * time.Second},
 	{KindHTTP, 10_000, time.Second},
 }
 
-// PeersConfig is a comparison of muster's prober with others.
+// PeersConfig configures a comparison of muster's prober with others.
 type PeersConfig struct {
 	Loads []Load
-	// Rounds is how often each prober has each load, 1 to MaxRuns; Duration is how long is measured of it each time, 1 s to MaxPeriod.
+	// Rounds is the number of measurements per prober and load, 1 to MaxRuns. Duration is the length of each, 1 s to MaxPeriod.
 	Rounds   int
 	Duration time.Duration
-	// Muster and Kubelet are the programs; Blackbox is one too, or its name in PATH. Without the last that peer is left out by name.
+	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may be a name in PATH, and is skipped if it is not found.
 	Muster, Kubelet, Blackbox string
-	// ScrapeArgv starts Scrape.
+	// ScrapeArgv is a command that calls RunScraper.
 	ScrapeArgv []string
 }
 
 func (c *PeersConfig) check() error {
 	switch {
 	case len(c.Loads) == 0:
-		return errors.New("loads: want one at least")
+		return errors.New("loads: want at least one")
 	case c.Rounds < 1 || c.Rounds > MaxRuns:
 		return fmt.Errorf("rounds %d: must be 1 to %d", c.Rounds, MaxRuns)
 	case c.Duration < time.Second || c.Duration > MaxPeriod:
@@ -105,52 +105,52 @@ func (c *PeersConfig) check() error {
 	return nil
 }
 
-// PeersResult is a comparison.
+// PeersResult is the result of a comparison.
 type PeersResult struct {
 	Machine  Machine
 	Rounds   int
 	Duration time.Duration
-	// Versions are those of the peers that were measured; Skipped says why another was not.
+	// Versions has the version of each measured peer. Skipped has the reason for each peer that was not measured.
 	Versions, Skipped map[string]string
 	Loads             []LoadFigures
 }
 
-// LoadFigures are one load's.
+// LoadFigures contains the measurements for one load.
 type LoadFigures struct {
 	Load Load
-	// ByProber has each prober's figures by round: those with the same index were measured one after the other.
+	// ByProber has each prober's figures, indexed by round.
 	ByProber map[string][]PeerFigures
 }
 
-// PeerFigures are those of one prober in one window.
+// PeerFigures contains the measurements of one prober in one measurement window.
 type PeerFigures struct {
 	Seconds float64
-	// Attempts are the connections that its target has accepted.
+	// Attempts is the number of connections that the target accepted in the window.
 	Attempts int64
-	// CPU is user and system time of the prober's process, Others what else its processor did.
+	// CPU is the prober's user and system time. Others is the time that other work used on the same CPU.
 	CPU, Others time.Duration
-	// RSS and Anon are the most of a look each second, in bytes.
+	// RSS and Anon are the peak values in bytes, sampled once per second.
 	RSS, Anon int64
-	// Reported are the attempts from its start on by its own word, Failed those among them that were no success, Connections what its target
-	// has seen of them.
+	// Reported and Failed are the prober's own counts of all attempts and failed attempts. Connections is the target's count.
+	// Reported and Connections include the warm-up.
 	Reported, Failed, Connections int64
-	// Missed and LagP99, in ms, are of muster only; negative for others.
+	// Missed and LagP99 (in ms) are only measured for muster. They are negative for other probers.
 	Missed int64
 	LagP99 float64
 }
 
 func (f *PeerFigures) rate() float64 { return float64(f.Attempts) / f.Seconds }
 
-// perProbe is processor time in µs an attempt.
+// perProbe returns the CPU time per attempt in µs.
 func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float64(max(f.Attempts, 1)) }
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy is the share of the processor that the prober used, others the share that something else did, in percent.
+// busy and others return the percentage of the CPU that the prober and other programs used.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
-// PeersProgress is a window that has just been measured.
+// PeersProgress is reported after each measurement window.
 type PeersProgress struct {
 	Load          Load
 	Prober        string
@@ -158,17 +158,17 @@ type PeersProgress struct {
 	Figures       PeerFigures
 }
 
-// Peers is a comparison. Make one with NewPeers, and run it once.
+// Peers compares muster's prober with the kubelet's and with blackbox_exporter. It can be run only once.
 type Peers struct {
 	cfg PeersConfig
-	// cpu is the probers' processor, others are those of what they probe.
+	// The prober runs on cpu. The targets and the scraper run on otherCPUs.
 	cpu        int
 	otherCPUs  []int
 	contenders []contender
 	result     PeersResult
 }
 
-// NewPeers checks the configuration, and finds the peers.
+// NewPeers validates cfg and locates the peers' executables.
 func NewPeers(cfg PeersConfig) (*Peers, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
@@ -178,7 +178,7 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 		return nil, err
 	}
 	if len(cpus) < 2 {
-		return nil, fmt.Errorf("one processor: the probers need one of their own, beside those of what they probe: %w", ErrUnsupported)
+		return nil, fmt.Errorf("the comparison needs at least two CPUs, one for the prober and one for the targets: %w", ErrUnsupported)
 	}
 	n := len(cpus) - 1
 	p := &Peers{cfg: cfg, cpu: cpus[n], otherCPUs: cpus[:n], result: PeersResult{
@@ -190,7 +190,7 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 	p.contenders = []contender{{Muster, p.startMuster}, {Kubelet, p.startKubelet}}
 	program, err := exec.LookPath(cfg.Blackbox)
 	if err != nil {
-		p.result.Skipped[Blackbox] = fmt.Sprintf("no program %s: apt-get install prometheus-blackbox-exporter, or name it with --blackbox", cfg.Blackbox)
+		p.result.Skipped[Blackbox] = fmt.Sprintf("%s not found: run apt-get install prometheus-blackbox-exporter, or set --blackbox", cfg.Blackbox)
 		return p, nil
 	}
 	if p.cfg.Blackbox, err = filepath.Abs(program); err != nil {
@@ -203,10 +203,10 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 	return p, nil
 }
 
-// Skipped says of the peers that will not be measured why not.
+// Skipped returns the peers that will not be measured, each with the reason.
 func (p *Peers) Skipped() map[string]string { return p.result.Skipped }
 
-// EstimatedDuration is how long Run takes, about.
+// EstimatedDuration returns roughly how long Run takes.
 func (p *Peers) EstimatedDuration() time.Duration {
 	var all time.Duration
 	for _, l := range p.cfg.Loads {
@@ -217,7 +217,7 @@ func (p *Peers) EstimatedDuration() time.Duration {
 	return all * time.Duration(p.cfg.Rounds)
 }
 
-// Run measures, and tells of each window. When it returns, nothing that it has started is left.
+// Run runs the comparison and calls progress after each window. All child processes have exited when it returns.
 func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersResult, error) {
 	for _, l := range p.cfg.Loads {
 		f, err := p.measureLoad(ctx, l, progress)
@@ -230,11 +230,11 @@ func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersRe
 	return &p.result, nil
 }
 
-// measureLoad measures one load: in each round one prober after the other, each time another one first, so that what changes on the
-// machine meanwhile meets all alike.
+// measureLoad measures all probers in turn under one load. The order rotates each round, so that changes in the machine's speed
+// affect them equally.
 func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProgress)) (*LoadFigures, error) {
 	f := &LoadFigures{Load: l, ByProber: map[string][]PeerFigures{}}
-	// Each prober has a target of its own: connections that one leaves in TIME_WAIT are in no other's way.
+	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
 	targets, ports := map[string]*child{}, map[string]int{}
 	for _, of := range p.contenders {
 		target, counts, err := startTarget([]string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}, p.otherCPUs)
@@ -258,7 +258,7 @@ func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProg
 	return f, nil
 }
 
-// startTarget starts a process that answers, and returns its ports by kind.
+// startTarget starts a target process and returns its ports by kind.
 func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	target, err := startChild(argv, cpus)
 	if err != nil {
@@ -271,7 +271,7 @@ func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	return target, ports, nil
 }
 
-// measureWindow starts a prober, waits until it goes evenly, and measures it from outside.
+// measureWindow starts a prober, waits for its warm-up, and measures it with the counters of the kernel and the target.
 func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target *child, port, round int) (f *PeerFigures, err error) {
 	first, err := connections(target)
 	if err != nil {
@@ -314,11 +314,11 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 	return f, err
 }
 
-// proberSnapshot is what was seen of a prober at one moment.
+// proberSnapshot is one reading of the counters that measure a prober.
 type proberSnapshot struct {
 	at          time.Time
 	connections int64
-	// cpu is what the prober has used, processor what its processor has done, to 10 ms.
+	// cpu is the prober's CPU time. cpuBusy is the total busy time of its CPU, with a resolution of 10 ms.
 	cpu, cpuBusy time.Duration
 	memory       procMemory
 }
@@ -338,17 +338,17 @@ func (p *Peers) snapshot(target *child, pid int) (l proberSnapshot, err error) {
 	return l, err
 }
 
-// processCPUTime is the processor time of all threads that another process has and had, by its clock, to the ns.
+// processCPUTime returns the CPU time of a process, including exited threads, with nanosecond resolution.
 func processCPUTime(pid int) (time.Duration, error) {
-	const scheduled = 2 // the kernel's CPUCLOCK_SCHED: user and system time, as the scheduler has it
+	const scheduled = 2 // the kernel's CPUCLOCK_SCHED, which counts user and system time
 	var t unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
-		return 0, fmt.Errorf("read the processor time of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
 	}
 	return time.Duration(t.Nano()), nil
 }
 
-// cpuBusyTime is how long a processor has not been idle.
+// cpuBusyTime returns the non-idle time of a CPU since boot.
 func cpuBusyTime(cpu int) (time.Duration, error) {
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -380,8 +380,8 @@ func parseBusyTime(stat string, cpu int) (time.Duration, error) {
 // peersBase is the first probe's address.
 var peersBase = netip.MustParseAddr("127.80.0.1")
 
-// warmUp is how long a prober has until it is measured: all spread their probes over the first period, but for the scraper, which
-// goes evenly at once.
+// warmUp returns the time that a prober needs to reach a steady rate. muster and the kubelet spread their probes over the first
+// period. The exporter's scraper is steady from the start.
 func warmUp(name string, l Load) time.Duration {
 	if name == Blackbox {
 		return 2 * time.Second
@@ -389,15 +389,15 @@ func warmUp(name string, l Load) time.Duration {
 	return max(l.Period+time.Second, 3*time.Second)
 }
 
-// names are those of the probers that were measured, muster first.
+// names returns the measured probers, starting with muster.
 func (r *PeersResult) names() []string {
 	return slices.DeleteFunc([]string{Muster, Kubelet, Blackbox}, func(n string) bool { return n != Muster && r.Versions[n] == "" })
 }
 
-// String is the window in a line.
+// String formats the measurements as one progress line.
 func (p PeersProgress) String() string {
 	f := &p.Figures
-	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs a probe  %s of %s a second  %3.0f %% of a processor, %.0f %% others  %4.0f MiB  connections an attempt %.3f  failed %d",
+	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  %.3f conns/attempt  %d failed",
 		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
 		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
 }

@@ -10,32 +10,32 @@ import (
 	"time"
 )
 
-// contender is a prober that is measured.
+// contender is one of the compared probers.
 type contender struct {
 	name  string
 	start func(l Load, port, round int) (*runningProber, error)
 }
 
-// runningProber is a prober at work.
+// runningProber is a contender that has been started.
 type runningProber struct {
-	// child ends it, pid is the process that probes.
+	// pid is the measured process. It is the child itself, except for blackbox_exporter, where the child is the scraper.
 	child *child
 	pid   int
-	// count takes the prober's own word, after the window, and how many connections its target had seen then, as nearly as can be.
+	// count stores the prober's own counters in f, and returns the target's connection count at about the same time.
 	count func(f *PeerFigures, target *child) (connections int64, err error)
 }
 
-// peerJob is what a peer's process is told, a line of JSON.
+// peerJob configures the process of a peer.
 type peerJob struct {
 	Kind    string
 	Targets int
 	Period  time.Duration
-	// Base is the first probe's address, the others' follow it; Port is everyone's.
+	// The probes use consecutive addresses that start at Base, all with the same Port.
 	Base netip.Addr
 	Port int
 }
 
-// windowMargin is by how much the window that muster's engine measures by itself goes beyond the one that is measured from outside.
+// windowMargin extends the engine's own measurement window at both ends, so that it covers the comparison's window.
 const windowMargin = 500 * time.Millisecond
 
 func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
@@ -48,7 +48,7 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 		Seed: uint64(round + 1), Base: peersBase, Port: port,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("the engine ended early: %w", engine.exitError())
+		return nil, fmt.Errorf("the engine exited early: %w", engine.exitError())
 	}
 	return &runningProber{engine, engine.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) {
 		for {
@@ -58,9 +58,9 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 			}
 			var s engineMessage
 			if err := json.Unmarshal(line, &s); err != nil {
-				return 0, fmt.Errorf("hear from the engine: %w", err)
+				return 0, fmt.Errorf("read from the engine: %w", err)
 			}
-			if s.Run != nil { // it has ended by now
+			if s.Run != nil { // the engine has stopped probing
 				f.Reported, f.Failed, f.Missed, f.LagP99 = s.Run.TotalAttempts, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
 				return connections(target)
 			}
@@ -84,7 +84,7 @@ func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
 	return &runningProber{scraper, int(counts["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) }}, nil
 }
 
-// startPeer starts a process that reads its job, and returns what it says once it is at work.
+// startPeer starts a child, sends it the job, and returns its first response, which signals that it is ready.
 func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, error) {
 	p, err := startChild(argv, cpus)
 	if err != nil {
@@ -96,11 +96,11 @@ func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, er
 			return p, counts, nil
 		}
 	}
-	return nil, nil, fmt.Errorf("%s ended early: %w", argv[0], p.exitError())
+	return nil, nil, fmt.Errorf("%s exited early: %w", argv[0], p.exitError())
 }
 
-// queryPeer has a peer count its attempts by their results. It goes on meanwhile, and to add them up may take it a while: the target is asked
-// first.
+// queryPeer adds a peer's attempt counts to f and returns the target's connection count. It queries the target first, because the
+// peer may respond slowly and keeps probing during that time.
 func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	seen, err := connections(target)
 	if err != nil {
@@ -111,7 +111,7 @@ func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	}
 	counts, err := p.receiveCounts()
 	if err != nil {
-		return 0, fmt.Errorf("ask the prober: %w", err)
+		return 0, fmt.Errorf("query the prober: %w", err)
 	}
 	for result, n := range counts {
 		f.Reported += n
@@ -122,35 +122,35 @@ func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	return seen, nil
 }
 
-// kubeletVersion is that of Kubernetes in the program that has the kubelet's prober.
+// kubeletVersion reads the Kubernetes and Go versions from the program's build info.
 func kubeletVersion(program string) (string, error) {
 	info, err := buildinfo.ReadFile(program)
 	if err != nil {
-		return "", fmt.Errorf("read what %s is made of: %w", program, err)
+		return "", fmt.Errorf("read the build info of %s: %w", program, err)
 	}
 	for _, d := range info.Deps {
 		if d.Path == "k8s.io/kubernetes" {
 			return fmt.Sprintf("%s, built with %s", d.Version, info.GoVersion), nil
 		}
 	}
-	return "", fmt.Errorf("%s: k8s.io/kubernetes is not in it", program)
+	return "", fmt.Errorf("%s was not built with k8s.io/kubernetes", program)
 }
 
-// blackboxVersion is what the exporter says of itself.
+// blackboxVersion parses the output of the exporter's --version flag.
 func blackboxVersion(program string) (string, error) {
-	out, err := exec.Command(program, "--version").CombinedOutput() //nolint:gosec // the user has named it
+	out, err := exec.Command(program, "--version").CombinedOutput() //nolint:gosec // the user chose the program
 	if err != nil {
-		return "", fmt.Errorf("ask %s for its version: %w", program, err)
+		return "", fmt.Errorf("run %s --version: %w", program, err)
 	}
 	version := strings.Fields(string(out)) // "blackbox_exporter, version 0.23.0 (branch: …, revision: …)"
-	goVersion := "an unknown Go"
+	goVersion := "an unknown Go version"
 	for line := range strings.Lines(string(out)) {
 		if _, v, ok := strings.Cut(line, "go version:"); ok {
 			goVersion = strings.TrimSpace(v)
 		}
 	}
 	if len(version) < 3 || version[1] != "version" {
-		return "", fmt.Errorf("%s --version says %q: that is no blackbox_exporter", program, out)
+		return "", fmt.Errorf("%s is not blackbox_exporter: --version printed %q", program, out)
 	}
 	return fmt.Sprintf("%s, built with %s", version[2], goVersion), nil
 }

@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// busyThreshold is from which share of the probers' processor on, in percent, that something else used a machine counts as busy.
+// busyThreshold is the percentage of the prober's CPU that other programs must use for the table to include a warning.
 const busyThreshold = 5
 
-// countTolerance is how far a prober's count of attempts and its target's may be apart, short by how much of what is due a rate may fall short,
-// before it is written.
+// The table notes if the counts of prober and target differ by more than countTolerance, or if the rate falls short of the load
+// by more than rateTolerance. Both are fractions.
 const countTolerance, rateTolerance = 0.02, 0.05
 
-// ratios are a figure of a prober over that of another by round, each of two windows that were measured one after the other.
+// ratios divides one prober's figure by another's, round by round.
 func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	all := make([]float64, min(len(of), len(to)))
 	for i := range all {
@@ -24,7 +24,7 @@ func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	return all
 }
 
-// formatRange is a median with the least and the most: "87 (83–93)", or just the figure where they are alike.
+// formatRange formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if both ends print the same.
 func formatRange(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
 	text, s := format(median(all, value)), spreadOf(all, value)
@@ -42,7 +42,7 @@ func formatRangeOf(runs []PeerFigures, figure func(*PeerFigures) float64, format
 	return formatRange(all, format)
 }
 
-// thousands writes a whole number as people read it: 12,345.
+// thousands rounds v and adds separators, as in 12,345.
 func thousands(v float64) string {
 	text := fmt.Sprintf("%.0f", v)
 	for i := len(text) - 3; i > 0; i -= 3 {
@@ -53,7 +53,7 @@ func thousands(v float64) string {
 
 func whole(v float64) string { return fmt.Sprintf("%.0f", v) }
 
-// formatRatio writes a ratio at two digits.
+// formatRatio formats a ratio, with one decimal if it is below 10.
 func formatRatio(v float64) string {
 	if v >= 9.95 {
 		return whole(v) + "×"
@@ -61,7 +61,7 @@ func formatRatio(v float64) string {
 	return fmt.Sprintf("%.1f×", v)
 }
 
-// Markdown is the comparison as a table, with how it was measured by this command.
+// Markdown formats the comparison as a table. The caption describes the setup and names the given command.
 func (r *PeersResult) Markdown(command string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n", command, r.rounds(), r.Machine.CPU, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Go)
@@ -75,11 +75,11 @@ func (r *PeersResult) Markdown(command string) string {
 	all := r.figures()
 	others := func(f *PeerFigures) float64 { return f.others() }
 	used, most := median(all, others), spreadOf(all, others).Max
-	fmt.Fprintf(&b, "Beside a prober its processor was busy %.0f %% of a window in the median, %.0f %% at most.", used, most)
+	fmt.Fprintf(&b, "Other programs used %.0f%% of the prober's CPU in the median window, and at most %.0f%%.", used, most)
 	if used >= busyThreshold {
-		b.WriteString("\n**These figures are from a busy machine**: processor times are too high, rates too low, and ratios rough.")
+		b.WriteString("\n**These figures are from a busy machine**: CPU times are too high, rates are too low, and ratios are approximate.")
 	}
-	b.WriteString("\n\n| load | prober | CPU a probe, µs | to muster's | probes a second | of a processor, % | anonymous memory, MiB | to muster's |\n")
+	b.WriteString("\n\n| load | prober | CPU per probe, µs | ÷ muster | probes per second | CPU, % | anonymous memory, MiB | ÷ muster |\n")
 	b.WriteString("|---|---|---|---|---|---|---|---|\n")
 	for _, l := range r.Loads {
 		what := fmt.Sprintf("%s, %s at %gs", strings.ToUpper(l.Load.Kind), thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
@@ -109,12 +109,12 @@ func (r *PeersResult) Markdown(command string) string {
 
 func (r *PeersResult) rounds() string {
 	if r.Rounds == 1 {
-		return fmt.Sprintf("one round of windows of %v", r.Duration)
+		return fmt.Sprintf("one round, windows of %v", r.Duration)
 	}
-	return fmt.Sprintf("medians of %d rounds, in brackets the least and the most, windows of %v", r.Rounds, r.Duration)
+	return fmt.Sprintf("medians of %d rounds, with minimum and maximum, windows of %v", r.Rounds, r.Duration)
 }
 
-// figures are all windows'.
+// figures returns the measurements of all loads and probers.
 func (r *PeersResult) figures() (all []PeerFigures) {
 	for _, l := range r.Loads {
 		for _, name := range r.names() {
@@ -124,7 +124,7 @@ func (r *PeersResult) figures() (all []PeerFigures) {
 	return all
 }
 
-// failedPercent is how many of the attempts were no success, by the prober's own word.
+// failedPercent returns the percentage of attempts that the prober reported as failed.
 func failedPercent(runs []PeerFigures) float64 {
 	failed, counts := int64(0), int64(0)
 	for _, f := range runs {
@@ -133,7 +133,7 @@ func failedPercent(runs []PeerFigures) float64 {
 	return float64(failed) / float64(max(counts, 1)) * 100
 }
 
-// notes are what a reader has to know of single rows, a line each: how punctual muster was, and whose count was not its target's.
+// notes returns the list below the table. It shows muster's lag, and any mismatch between the counts of a prober and its target.
 func (r *PeersResult) notes() (notes []string) {
 	for _, l := range r.Loads {
 		missed, lag := int64(0), formatRangeOf(l.ByProber[Muster], func(f *PeerFigures) float64 { return f.LagP99 }, func(v float64) string { return fmt.Sprintf("%.1f", v) })
@@ -144,23 +144,26 @@ func (r *PeersResult) notes() (notes []string) {
 		for _, name := range r.names() {
 			seen := median(l.ByProber[name], func(f *PeerFigures) float64 { return float64(f.Connections) / float64(max(f.Reported, 1)) })
 			if seen < 1-countTolerance || seen > 1+countTolerance {
-				notes = append(notes, fmt.Sprintf("- %s: %s tells of attempts that have ended; its target has seen %.2f connections for each of them.", l.Load, name, seen))
+				if name == Kubelet {
+					name = "the kubelet"
+				}
+				notes = append(notes, fmt.Sprintf("- %s: the target saw %.2f connections per attempt that %s reported.", l.Load, seen, name))
 			}
 		}
 	}
 	return notes
 }
 
-// The lines between which Insert writes.
+// Marker lines that enclose the generated table in a document.
 const (
 	PeersBegin = "<!-- begin: written by make bench-peers -->"
 	PeersEnd   = "<!-- end: written by make bench-peers -->"
 )
 
-// ErrNoMarkers means that a document has not exactly one place to write to.
+// ErrNoMarkers means that a document does not have exactly one pair of marker lines.
 var ErrNoMarkers = errors.New("want one line " + PeersBegin + " and one " + PeersEnd + " after it")
 
-// Insert puts text into a document, in place of what is between the lines PeersBegin and PeersEnd.
+// Insert returns the document with text in place of the content between PeersBegin and PeersEnd.
 func Insert(document []byte, text string) ([]byte, error) {
 	begin, end := bytes.Index(document, []byte(PeersBegin+"\n")), bytes.Index(document, []byte(PeersEnd+"\n"))
 	if bytes.Count(document, []byte(PeersBegin)) != 1 || bytes.Count(document, []byte(PeersEnd)) != 1 || begin < 0 || end < begin {

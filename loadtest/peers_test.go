@@ -19,22 +19,22 @@ func window(attempts int64, cpu time.Duration, anonMiB int64) PeerFigures {
 	return PeerFigures{Seconds: 10, Attempts: attempts, CPU: cpu, Anon: anonMiB << 20, Reported: attempts, Connections: attempts, Missed: -1, LagP99: -1}
 }
 
-func TestARatioIsOfTheWindowsOfOneRound(t *testing.T) {
-	// The machine is twice as slow in the second round: each round says 3, the medians of the figures alone would say otherwise.
+func TestRatiosAreComputedPerRound(t *testing.T) {
+	// The machine is twice as slow in the second round. That must not affect the round's ratio of 3.
 	muster := []PeerFigures{window(1000, 100*time.Millisecond, 10), window(1000, 200*time.Millisecond, 10), window(1000, 100*time.Millisecond, 10)}
 	peer := []PeerFigures{window(1000, 300*time.Millisecond, 40), window(1000, 600*time.Millisecond, 40), window(500, 300*time.Millisecond, 45)}
 	if got := formatRange(ratios(peer, muster, (*PeerFigures).perProbe), formatRatio); got != "3.0× (3.0×–6.0×)" {
-		t.Errorf("processor time: %s", got)
+		t.Errorf("CPU time: %s", got)
 	}
 	if got := formatRange(ratios(peer, muster, (*PeerFigures).anonMiB), formatRatio); got != "4.0× (4.0×–4.5×)" {
 		t.Errorf("memory: %s", got)
 	}
 	if got := formatRange([]float64{2.04, 2.01}, formatRatio); got != "2.0×" {
-		t.Errorf("alike as they are written: %s", got)
+		t.Errorf("values that print the same: %s", got)
 	}
 }
 
-func TestFiguresAreWrittenAsPeopleReadThem(t *testing.T) {
+func TestNumberFormatting(t *testing.T) {
 	for v, want := range map[float64]string{0: "0", 999.4: "999", 999.6: "1,000", 12345: "12,345", 1234567: "1,234,567"} {
 		if got := thousands(v); got != want {
 			t.Errorf("%v: %s, want %s", v, got, want)
@@ -47,7 +47,7 @@ func TestFiguresAreWrittenAsPeopleReadThem(t *testing.T) {
 	}
 }
 
-// aPeersResult is a comparison as one might come out.
+// aPeersResult returns a typical result of a comparison.
 func aPeersResult() *PeersResult {
 	muster := func(missed int64, lag float64) PeerFigures {
 		f := window(10_000, 800*time.Millisecond, 40)
@@ -66,40 +66,40 @@ func aPeersResult() *PeersResult {
 	}
 }
 
-func TestTheTableHasEveryProberAndSaysWhatIsMissing(t *testing.T) {
+func TestTableListsMeasuredAndSkippedProbers(t *testing.T) {
 	r := aPeersResult()
 	text := r.Markdown("make bench-peers")
 	for _, want := range []string{
-		"`make bench-peers`: medians of 2 rounds, in brackets the least and the most, windows of 10s.",
+		"`make bench-peers`: medians of 2 rounds, with minimum and maximum, windows of 10s.",
 		"A processor, 2 processors, Linux 6.1, go1.26.",
 		"kubelet: v1.37.2.\nblackbox_exporter: not measured (no such program).",
 		"| HTTP, 10,000 at 10s | muster | 80 | 1 | 1,000 | 8 | 40 | 1 |",
 		"|  | kubelet | 235 (231–240) | 2.9× (2.9×–3.0×) | 565 (130–1,000) of 1,000, 5.8 % failed | 14 (3–24) | 320 | 8.0× |",
 		"- http:10000:10s: muster missed 3, lag p99 5.0 (4.0–6.0) ms.",
-		"- http:10000:10s: kubelet tells of attempts that have ended; its target has seen 1.50 connections for each of them.",
+		"- http:10000:10s: the target saw 1.50 connections per attempt that the kubelet reported.",
 	} {
 		if !strings.Contains(text, want+"\n") {
 			t.Errorf("there is no %q in\n%s", want, text)
 		}
 	}
 	if strings.Contains(text, "| blackbox_exporter") || strings.Contains(text, "busy machine") {
-		t.Errorf("a row of nobody's, or a busy machine, in\n%s", text)
+		t.Errorf("unexpected row for a skipped prober, or busy warning, in\n%s", text)
 	}
 }
 
-func TestABusyMachineIsSaid(t *testing.T) {
+func TestTableWarnsAboutBusyMachine(t *testing.T) {
 	r := aPeersResult()
 	for _, runs := range r.Loads[0].ByProber {
 		for i := range runs {
 			runs[i].Others = time.Second
 		}
 	}
-	if text := r.Markdown(""); !strings.Contains(text, "busy 10 % of a window in the median, 10 % at most") || !strings.Contains(text, "**These figures are from a busy machine**") {
+	if text := r.Markdown(""); !strings.Contains(text, "used 10% of the prober's CPU in the median window, and at most 10%") || !strings.Contains(text, "**These figures are from a busy machine**") {
 		t.Error(text)
 	}
 }
 
-func TestATableGoesBetweenItsLinesAndNowhereElse(t *testing.T) {
+func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
 	place := PeersBegin + "\nold\n" + PeersEnd + "\n"
 	got, err := Insert([]byte("before\n"+place+"after\n"), "\nnew\n")
 	if want := "before\n" + PeersBegin + "\n\nnew\n\n" + PeersEnd + "\nafter\n"; err != nil || string(got) != want {
@@ -116,7 +116,7 @@ func TestATableGoesBetweenItsLinesAndNowhereElse(t *testing.T) {
 	}
 }
 
-func TestALoadIsReadAsItIsWrittenAndRefusedByItsField(t *testing.T) {
+func TestParseLoad(t *testing.T) {
 	for _, l := range DefaultLoads {
 		if got, err := ParseLoad(l.String()); err != nil || got != l {
 			t.Errorf("%s: %v, %v", l, got, err)
@@ -132,14 +132,14 @@ func TestALoadIsReadAsItIsWrittenAndRefusedByItsField(t *testing.T) {
 	}
 }
 
-func TestAComparisonThatMakesNoSenseIsRefused(t *testing.T) {
+func TestRejectsInvalidPeersConfig(t *testing.T) {
 	self := self(t)
 	good := PeersConfig{Loads: DefaultLoads, Rounds: 1, Duration: time.Second, Muster: self, Kubelet: self}
 	for want, change := range map[string]func(*PeersConfig){
 		"loads": func(c *PeersConfig) { c.Loads = nil }, "load ": func(c *PeersConfig) { c.Loads = []Load{{}} },
 		"rounds": func(c *PeersConfig) { c.Rounds = 0 }, "duration": func(c *PeersConfig) { c.Duration = time.Millisecond },
 		"nowhere":           func(c *PeersConfig) { c.Kubelet = "/nowhere" },
-		"k8s.io/kubernetes": func(*PeersConfig) {}, // it is not in this test
+		"k8s.io/kubernetes": func(*PeersConfig) {}, // the test binary does not link that module
 	} {
 		c := good
 		change(&c)
@@ -149,7 +149,7 @@ func TestAComparisonThatMakesNoSenseIsRefused(t *testing.T) {
 	}
 }
 
-func TestAProcessorIsBusyWithAllButIdleness(t *testing.T) {
+func TestBusyTimeExcludesIdleAndIOWait(t *testing.T) {
 	const stat = "cpu  9 9 9 9 9 9 9 9 9 9\ncpu0 9 9 9 9 9 9 9 9 9 9\ncpu1 100 20 3 70000 5000 40 5 600 0 0\nintr 5\n"
 	if got, err := parseBusyTime(stat, 1); err != nil || got != 7680*time.Millisecond {
 		t.Errorf("%v, %v; want 768 ticks", got, err)
@@ -159,7 +159,7 @@ func TestAProcessorIsBusyWithAllButIdleness(t *testing.T) {
 	}
 }
 
-func TestAnotherProcessesClockAgreesWithItsOwn(t *testing.T) {
+func TestProcessCPUTimeMatchesRusage(t *testing.T) {
 	end := time.Now().Add(50 * time.Millisecond)
 	for n := 0; time.Now().Before(end); n++ {
 		_ = strconv.Itoa(n)
@@ -167,7 +167,7 @@ func TestAnotherProcessesClockAgreesWithItsOwn(t *testing.T) {
 	supervisor := selfCPUTime()
 	got, err := processCPUTime(os.Getpid())
 	if err != nil || got < supervisor-5*time.Millisecond || got > supervisor+time.Second {
-		t.Errorf("%v, %v; this process itself says %v", got, err, supervisor)
+		t.Errorf("%v, %v; getrusage reports %v", got, err, supervisor)
 	}
 	if _, err := processCPUTime(1 << 22); err == nil {
 		t.Error("there is no such process")
@@ -183,7 +183,7 @@ func self(t *testing.T) string {
 	return program
 }
 
-// testPeers is a comparison of muster and a stand-in for the exporter.
+// testPeers returns a comparison of muster with the fake exporter.
 func testPeers(t *testing.T) *Peers {
 	t.Helper()
 	cpus, err := allowedCPUs()
@@ -202,7 +202,7 @@ func testPeers(t *testing.T) *Peers {
 	return p
 }
 
-func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
+func TestProbersAreMeasuredInRotatingOrder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes 12 s")
 	}
@@ -234,10 +234,10 @@ func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
 	}
 }
 
-func TestTheExporterIsAskedForEachTargetAndEndsWithWhoAsks(t *testing.T) {
+func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 	t.Parallel()
 	p := testPeers(t)
-	// Nothing listens at the odd addresses' port: the exporter says that half the probes fail.
+	// Only the first of the two addresses has a listener, so half of the probes fail.
 	l, err := net.Listen("tcp4", "127.93.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -270,7 +270,7 @@ func TestTheExporterIsAskedForEachTargetAndEndsWithWhoAsks(t *testing.T) {
 	}
 }
 
-func TestNoExporterOutlivesAScraperThatIsKilled(t *testing.T) {
+func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 	t.Parallel()
 	p := testPeers(t)
 	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, self(t), p.cpu}
@@ -282,7 +282,7 @@ func TestNoExporterOutlivesAScraperThatIsKilled(t *testing.T) {
 	_ = scraper.stop()
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", counts["pid"]))
-		if err != nil || strings.Contains(string(stat), ") Z ") { // whoever collects orphans may be slow
+		if err != nil || strings.Contains(string(stat), ") Z ") { // init may be slow to reap the zombie
 			break
 		}
 		if time.Now().After(deadline) {
@@ -291,26 +291,26 @@ func TestNoExporterOutlivesAScraperThatIsKilled(t *testing.T) {
 	}
 }
 
-func TestAnExporterThatEndsIsToldWithItsWords(t *testing.T) {
+func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testPeers(t)
-	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu} // it does not know the flags
+	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu} // ls rejects the exporter's flags
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
-		t.Errorf("%v, want what ls says of --config.file", err)
+		t.Errorf("%v, want the error of ls about --config.file", err)
 	}
 }
 
-func TestTheExportersVersionIsItsOwnWord(t *testing.T) {
+func TestBlackboxVersion(t *testing.T) {
 	if v, err := blackboxVersion(self(t)); err != nil || v != "0.0.1, built with go1.19" {
 		t.Errorf("%q, %v", v, err)
 	}
-	if _, err := blackboxVersion("/bin/echo"); err == nil || !strings.Contains(err.Error(), "no blackbox_exporter") {
-		t.Errorf("%v, want that echo is none", err)
+	if _, err := blackboxVersion("/bin/echo"); err == nil || !strings.Contains(err.Error(), "not blackbox_exporter") {
+		t.Errorf("%v, want echo to be rejected", err)
 	}
 }
 
-// fakeExporter does what a blackbox_exporter does, as far as a scraper sees it: it connects to what it is asked to probe.
+// fakeExporter implements the parts of blackbox_exporter that the scraper uses. It really connects to the targets.
 func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")
@@ -324,13 +324,13 @@ func fakeExporter(args []string) error {
 	}
 	var first sync.Once
 	http.HandleFunc("/-/healthy", func(w http.ResponseWriter, _ *http.Request) {
-		first.Do(func() { w.WriteHeader(http.StatusServiceUnavailable) }) // it has just started
+		first.Do(func() { w.WriteHeader(http.StatusServiceUnavailable) }) // simulate a slow start
 	})
 	http.HandleFunc("/probe", func(w http.ResponseWriter, r *http.Request) {
 		success, target := 0, r.FormValue("target")
 		switch r.FormValue("module") {
 		case KindHTTP:
-			if resp, err := http.Get(target); err == nil { //nolint:gosec // a test's own
+			if resp, err := http.Get(target); err == nil { //nolint:gosec // test server
 				resp.Body.Close()
 				success = 1
 			}
@@ -342,5 +342,5 @@ func fakeExporter(args []string) error {
 		}
 		fmt.Fprintf(w, "# HELP probe_success whether it was one\nprobe_success %d\n", success)
 	})
-	return http.ListenAndServe(address, nil) //nolint:gosec // a test's own
+	return http.ListenAndServe(address, nil) //nolint:gosec // test server
 }

@@ -16,38 +16,37 @@ import (
 )
 
 const (
-	// maxChanging bounds the probes whose verdicts change, changeInterval is how often one does.
+	// The test toggles the verdicts of at most maxChanging probes, one per changeInterval, to measure watch latency.
 	maxChanging, changeInterval = 100, 100 * time.Millisecond
-	// churnPerMille of the pods are replaced, and of the agents cut off, each second of churn.
+	// churnPerMille is the share of pods replaced and of connections cut in each second of churn, in thousandths.
 	churnPerMille = 1
-	// maxConcurrentReplaces is how many of them are being replaced at a time.
+	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
-	// settleTimeout is how long they may take afterwards, and a fleet to be steady; settleQuiet is how long that has to last.
+	// settleTimeout limits the wait for a steady state. The fleet is steady after settleQuiet without store writes.
 	settleTimeout, settleQuiet = time.Minute, 3 * time.Second
-	// backgroundWindow is how long the results of others are counted.
+	// backgroundWindow is how long the test counts the results of an external coordinator's real agents.
 	backgroundWindow = 3 * time.Second
 )
 
-// churnStats is what came of churn.
+// churnStats contains the raw measurements of the churn phase.
 type churnStats struct {
 	Run ingestRun
-	// Offered pods to replace and Replaced ones, Cuts of agents' connections; Settled is how long after the end all pods had their
-	// place.
+	// Offered and Replaced count attempted and completed pod replacements. Cuts counts closed agent connections. Settled is the
+	// time from the end of churn until all pods were assigned.
 	Offered, Replaced, Cuts int
 	Settled                 time.Duration
-	// RolloutPods pods of a Deployment were replaced in a rollout of RolloutTime; Lost nodes had Left pods, which were all elsewhere after MoveTime.
-	// All are 0 for a given coordinator.
+	// These fields describe the rollout and the node loss; see ChurnResult. They are 0 for an external coordinator.
 	RolloutPods, Lost, MovedPods int
 	RolloutTime, MoveTime        time.Duration
 }
 
-// restartStats is what the agents met after the coordinator's end by force. Times are since the kill.
+// restartStats describes how the agents reconnected after the coordinator was killed. LastAck is measured from the kill.
 type restartStats struct {
 	LastAck  time.Duration
 	LateAcks int
 }
 
-// pickChanging chooses the first probe of some agents that stay, where that leaves others.
+// pickChanging selects the probes whose verdicts are toggled. It skips agents that will be lost or have only one probe.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
@@ -58,8 +57,8 @@ func (f *fleet) pickChanging() {
 	}
 }
 
-// toggleVerdicts changes one verdict after the other, and back when it is their turn again, until ctx ends; not while quiet. One of which the
-// watcher was not told yet is left as it is: the next change would hide how long that took.
+// toggleVerdicts toggles the selected verdicts in turn, until ctx is canceled or stopChanges is called. It skips a probe whose
+// last change has not reached the watcher, because another change would hide that delay.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && sleep(ctx, changeInterval); n++ {
@@ -77,7 +76,7 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	return nil
 }
 
-// stopChanges ends the changes, with all verdicts success, and waits until all have been told.
+// stopChanges stops toggling, resets all verdicts to success, and gives them time to reach the coordinator.
 func (f *fleet) stopChanges(ctx context.Context) error {
 	f.changesStopped.Store(true)
 	if !sleep(ctx, 2*changeInterval) {
@@ -92,7 +91,7 @@ func (f *fleet) stopChanges(ctx context.Context) error {
 	return nil
 }
 
-// measureBackground finds out how many results a second the agents of others bring to a given coordinator: they are not the test's.
+// measureBackground measures the rate of results that an external coordinator receives from its real agents.
 func (f *fleet) measureBackground(ctx context.Context) error {
 	if f.job.External == nil {
 		return nil
@@ -110,19 +109,19 @@ func (f *fleet) measureBackground(ctx context.Context) error {
 	return err
 }
 
-// counters is the store's revision, which rises with each write, and how many results of probes the coordinator has taken in.
+// counters returns the store's revision and the number of probe results that the coordinator has ingested.
 func (f *fleet) counters(ctx context.Context) (revision, results int64, err error) {
 	r, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
-		return 0, 0, fmt.Errorf("ask the coordinator how it is: %w", err)
+		return 0, 0, fmt.Errorf("get the coordinator's status: %w", err)
 	}
 	return r.GetRevision(), r.GetProbeResults(), nil
 }
 
-// settle waits, for settleTimeout at most, until the watch of all probes has been told what is there, and until nothing has been
-// written to the store for settleQuiet: what placing the pods leaves behind is not of a steady fleet.
+// settle waits until the probe watch is synced and store writes have stopped, so that the runs don't include pod placement. After
+// settleTimeout it returns nil anyway.
 func (f *fleet) settle(ctx context.Context) error {
-	if err := f.send(fleetMessage{Activity: "waiting for the fleet to be steady"}); err != nil {
+	if err := f.send(fleetMessage{Activity: "waiting for a steady state"}); err != nil {
 		return err
 	}
 	last, quiet := int64(0), time.Now()
@@ -147,7 +146,7 @@ func (f *fleet) settle(ctx context.Context) error {
 	return nil
 }
 
-// churn replaces pods and cuts agents off while it measures, and then rolls a Deployment out and loses nodes.
+// churn measures one run while it replaces pods and cuts connections. It then performs the rollout and the node loss.
 func (f *fleet) churn(ctx context.Context) error {
 	if err := f.send(fleetMessage{Activity: "churn"}); err != nil {
 		return err
@@ -162,12 +161,12 @@ func (f *fleet) churn(ctx context.Context) error {
 	var replaced atomic.Int64
 	go func() {
 		failed <- func() error {
-			// The probes that change stay, and their pods with them, wherever they are.
+			// Don't replace the pods whose verdicts are toggled.
 			kept := map[string]bool{}
 			for _, id := range f.changing {
 				kept[id.PodUID] = true
 			}
-			var left atomic.Int64 // those that were not looked at yet, the last ones first
+			var left atomic.Int64 // number of remaining candidates, which are used from the highest index down
 			left.Store(int64(all - f.rolloutPods()))
 			next := time.Now()
 			for cut := 0; ; {
@@ -175,7 +174,7 @@ func (f *fleet) churn(ctx context.Context) error {
 				if !sleep(during, time.Until(next)) {
 					return nil
 				}
-				var g errgroup.Group // it goes on when the time is over: no pod is to be left deleted and not replaced
+				var g errgroup.Group // finish each batch even after the run, so that every deleted pod is replaced
 				g.SetLimit(maxConcurrentReplaces)
 				for range min(int64(pods), left.Load()) {
 					fresh := all + out.Offered
@@ -197,11 +196,11 @@ func (f *fleet) churn(ctx context.Context) error {
 				if err := g.Wait(); err != nil {
 					return err
 				}
-				if f.job.External != nil { // its agents would hear nothing of the node, and it would be lost
+				if f.job.External != nil { // real agents can't reach a simulated node, so they would report it as lost
 					continue
 				}
 				for range cuts {
-					f.agents[cut%(len(f.agents)-f.nodesToLose())].cut() // those that are to be lost would be
+					f.agents[cut%(len(f.agents)-f.nodesToLose())].cut() // skip nodes without a guard, which a cut would lose too early
 					cut++
 					out.Cuts++
 				}
@@ -248,7 +247,7 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// replace deletes one pod and creates another, unless it is one of those to be kept.
+// replace deletes the pod with index old and creates the one with index fresh. It returns false if the old pod's UID is in kept.
 func (f *fleet) replace(ctx context.Context, client musterv1.PodServiceClient, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := client.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -262,7 +261,7 @@ func (f *fleet) replace(ctx context.Context, client musterv1.PodServiceClient, o
 	return err == nil, err
 }
 
-// restart has the coordinator killed and started anew, and judges what becomes of verdicts and acknowledgements.
+// restart requests that the parent kill and restart the coordinator, and measures how quickly the agents' leases are acknowledged again.
 func (f *fleet) restart(ctx context.Context) error {
 	if err := f.send(fleetMessage{Activity: "killing the coordinator"}); err != nil {
 		return err
@@ -286,16 +285,16 @@ func (f *fleet) restart(ctx context.Context) error {
 	}
 	var next fleetUpdate
 	if err := json.Unmarshal(line, &next); err != nil {
-		return fmt.Errorf("hear of the new coordinator: %w", err)
+		return fmt.Errorf("read the new coordinator's PID: %w", err)
 	}
 	f.job.CoordinatorPID = next.CoordinatorPID
-	// What goes wrong when leases expire or a second period has passed is to show; what is late then is waited for, to be told.
+	// Wait at least one lease and two probe periods, to catch delayed failures. Wait longer if agents or verdicts are still missing.
 	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
 	maxWait := minWait + settleTimeout
 	first := make([]time.Time, len(f.agents))
 	for seen := false; ; {
 		select {
-		case <-f.updates: // fleetUpdate.Seen
+		case <-f.updates: // all later updates have Recovered set
 			seen = true
 		default:
 		}
@@ -313,12 +312,12 @@ func (f *fleet) restart(ctx context.Context) error {
 	if err := f.send(fleetMessage{Restarted: &restartStats{last, late}}); err != nil {
 		return err
 	}
-	<-ctx.Done() // the nodes are there for as long as somebody watches them
+	<-ctx.Done() // keep the nodes connected until the parent has stopped its observers
 	return nil
 }
 
-// ackStats is when the last of the agents had its first acknowledgement after killed, and how many had none or one that
-// came later than limit.
+// ackStats takes each agent's first acknowledgement after the kill. It returns the longest delay, and the number of agents
+// without an acknowledgement within limit.
 func ackStats(first []time.Time, killed time.Time, limit time.Duration) (last time.Duration, late int) {
 	for _, at := range first {
 		if at.IsZero() || at.Sub(killed) > limit {

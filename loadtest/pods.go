@@ -18,15 +18,15 @@ import (
 )
 
 const (
-	// maxPods bounds the pods that exec probes run in: more probes share them.
+	// maxPods limits the number of pods for exec probes. If there are more probes, they share pods.
 	maxPods = 100
-	// removeTimeout bounds the removal of all of them.
+	// removeTimeout limits the time to remove all pods.
 	removeTimeout = time.Minute
-	// containerUID is the user that containers run as.
+	// containerUID is the unprivileged user and group that containers run as.
 	containerUID = 65534
 )
 
-// execPods are those that exec probes run in: real ones, of the process runtime, one container each.
+// execPods are the real pods in which exec probes run. Each has one container.
 type execPods struct {
 	dir       string
 	argv      []string
@@ -53,9 +53,9 @@ func openRuntime(ctx context.Context, dir string, supervisor []string) (*process
 	return r, groups, nil
 }
 
-// startPods starts them.
+// startPods starts one pod per probe, up to maxPods.
 func startPods(ctx context.Context, j *engineJob) (*execPods, error) {
-	if err := os.MkdirAll(j.DataDir, 0o711); err != nil { // an earlier run took it away
+	if err := os.MkdirAll(j.DataDir, 0o711); err != nil { // the previous run removed the directory
 		return nil, err
 	}
 	r, _, err := openRuntime(ctx, j.DataDir, j.Supervisor)
@@ -89,11 +89,10 @@ func startPods(ctx context.Context, j *engineJob) (*execPods, error) {
 	return p, nil
 }
 
-// instance is the container that probe i's command runs in.
+// instance returns the container in which probe i runs.
 func (p *execPods) instance(i int) container.ContainerID { return p.instances[i%len(p.instances)] }
 
-// cpuTime is the processor time of all supervisors and containers so far, of what was run in them too; negative where it is
-// unknown.
+// cpuTime returns the total CPU time of all supervisors and containers, including probe commands. It returns -1 if that is unknown.
 func (p *execPods) cpuTime(ctx context.Context) time.Duration {
 	sum, err := p.runtime.Overhead(ctx)
 	if err != nil {
@@ -111,15 +110,15 @@ func (p *execPods) cpuTime(ctx context.Context) time.Duration {
 
 func (p *execPods) close() {
 	p.runtime.Close()
-	if removePods(p.dir, p.argv) == nil { // else whoever made the directory tries again, and tells
+	if removePods(p.dir, p.argv) == nil { // on failure, the parent retries and reports the error
 		os.RemoveAll(p.dir)
 	}
 }
 
-// removePods takes away every pod of a directory, with its control groups.
+// removePods removes all pods in a data directory, and their cgroups.
 func removePods(dir string, supervisor []string) error {
 	if _, err := os.Stat(filepath.Join(dir, "pods")); err != nil {
-		return nil // there never was one
+		return nil // no pod was created
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), removeTimeout)
 	defer cancel()

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// MaxBody bounds what a target says, in bytes: a probe reads no more.
+	// MaxBody is the largest response body of a target, in bytes. Probes don't read more than this.
 	MaxBody = 10240
-	// maxRequest bounds a request's head, in bytes: a longer one is hung up on.
+	// maxRequest limits the size of a request header in bytes. A longer header closes the connection.
 	maxRequest = 16 << 10
-	// maxIdle bounds how long a raw target is deaf to the end of its context.
+	// maxIdle is the longest time between checks for cancellation.
 	maxIdle = 100 * time.Millisecond
 )
 
-// rawServer is a target made of system calls, on one thread: it has to cost far less than what probes it. It answers a request as
-// soon as its head is there, and closes; a TCP target closes what it has accepted.
+// rawServer is a minimal single-threaded epoll server, because a target must use much less CPU than the prober. For HTTP, it
+// responds after the request header and closes the connection. For TCP, it closes the connection immediately.
 type rawServer struct {
 	kind        string
 	port        int
@@ -31,9 +31,9 @@ type rawServer struct {
 	delay       time.Duration
 	listen      int
 	epoll       int
-	// heads has the beginnings of requests that came in parts.
+	// heads buffers incomplete request headers by file descriptor.
 	heads map[int][]byte
-	// waiting are the connections that are answered later, soonest first.
+	// waiting has the connections with a delayed response, ordered by due time.
 	waiting []delayedConn
 	buf     [maxRequest]byte
 }
@@ -70,7 +70,7 @@ func listenRaw(t Target, connections *atomic.Int64) (_ *rawServer, err error) {
 	if err := unix.Bind(r.listen, &unix.SockaddrInet4{Port: t.Port}); err != nil {
 		return nil, err
 	}
-	if err := unix.Listen(r.listen, 1<<16-1); err != nil { // the kernel takes less where it has a bound
+	if err := unix.Listen(r.listen, 1<<16-1); err != nil { // the kernel caps the backlog at somaxconn
 		return nil, err
 	}
 	at, err := unix.Getsockname(r.listen)
@@ -96,7 +96,7 @@ func (r *rawServer) close() {
 	}
 }
 
-// run answers until ctx ends. Connections that are open then end with the process.
+// run serves until ctx is canceled. Remaining connections stay open until the process exits.
 func (r *rawServer) run(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -119,7 +119,7 @@ func (r *rawServer) run(ctx context.Context) error {
 	return nil
 }
 
-// waitMillis is how long to wait for something to come, in ms.
+// waitMillis returns the timeout for the next epoll_wait.
 func (r *rawServer) waitMillis() int {
 	wait := maxIdle
 	if len(r.waiting) > 0 {
@@ -132,7 +132,7 @@ func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
-			return // none left, or one that has gone already; out of files, the others wait
+			return // usually the backlog is empty; otherwise epoll reports the listener again
 		}
 		r.connections.Add(1)
 		if r.kind == KindTCP || r.watch(fd) != nil {
@@ -141,7 +141,7 @@ func (r *rawServer) accept() {
 	}
 }
 
-// read takes what has come of a request.
+// read reads the available part of a request, and responds if the header is complete.
 func (r *rawServer) read(fd int) {
 	n, err := unix.Read(fd, r.buf[:])
 	if errors.Is(err, unix.EAGAIN) {
@@ -163,7 +163,7 @@ func (r *rawServer) read(fd int) {
 			r.waiting = append(r.waiting, delayedConn{fd, time.Now().Add(r.delay)})
 			return
 		}
-		_, _ = unix.Write(fd, r.response) // whoever does not take it has gone
+		_, _ = unix.Write(fd, r.response) // the client may have disconnected
 		r.hangUp(fd)
 	case len(head) > maxRequest:
 		r.hangUp(fd)
@@ -179,7 +179,7 @@ func (r *rawServer) hangUp(fd int) {
 	unix.Close(fd)
 }
 
-// sendDelayed answers those whose delay is over.
+// sendDelayed sends the delayed responses that are due.
 func (r *rawServer) sendDelayed() {
 	now := time.Now()
 	for len(r.waiting) > 0 && !r.waiting[0].at.After(now) {

@@ -11,47 +11,48 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// histogramMax is the longest lag and latency that histograms tell apart, in µs; longer ones count as this.
+// histogramMax is the largest value of a histogram, in µs. Larger values are clamped.
 const histogramMax = int64(time.Hour / time.Microsecond)
 
 func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, histogramMax, 3) }
 
-// newTotals counts with as many digits.
+// newTotals returns empty totals whose histograms have the given number of significant digits.
 func newTotals(digits int) totals {
 	return totals{lag: hdrhistogram.New(1, histogramMax, digits), latency: hdrhistogram.New(1, histogramMax, digits)}
 }
 
-// record takes a value in ns.
+// record adds a duration in ns to a histogram of µs.
 func record(h *hdrhistogram.Histogram, ns int64) {
-	_ = h.RecordValue(min(max(ns/1000, 0), histogramMax)) // within the bounds: it can't fail
+	_ = h.RecordValue(min(max(ns/1000, 0), histogramMax)) // can't fail, because the value is clamped
 }
 
-// totals are what has been counted since some moment.
+// totals accumulates the attempts of a time interval.
 type totals struct {
 	attempts, failed, missed int64
-	// commands is the processor time of exec probes' commands.
+	// commands is the CPU time of the commands of exec probes.
 	commands     time.Duration
 	lag, latency *hdrhistogram.Histogram
 }
 
-// recorder counts what an engine's attempts come to. Attempts count in the window in which they end, lags in the one in which the
-// attempt was due, and misses in the one in which it was so for a period: a window shorter than that has its misses too.
+// recorder accumulates the engine's attempts. An attempt counts if it ends in the measurement window, and a lag counts if the
+// attempt was due in the window. A miss is dated one period after the due time, so even a window shorter than the period can have
+// misses.
 type recorder struct {
-	// period is in ns; 0 in a closed loop, where nothing is due.
+	// period is the probe period in ns, or 0 in a closed loop.
 	period  int64
 	created time.Time
 
 	mu        sync.Mutex
 	schedules []schedule
-	// from and to bound the window; 0: not yet.
+	// from and to are the start and end of the window. Each is 0 until it is reached.
 	from, to int64
 	window   totals
-	// finished is whether the result was taken: what is still under way does not change it.
+	// finished is set by result. Later attempts don't change the window's totals.
 	finished bool
-	// recent is since the last sample. It is read and emptied each second, by the engine that is measured: so it has a digit less, and
-	// takes a tenth of the memory.
+	// recent covers the time since the last sample. The measured process scans it every second, so its histograms have one digit
+	// less and a tenth of the size.
 	recent totals
-	// all counts attempts from the start to the end.
+	// all counts every attempt, including those outside the window.
 	all int64
 }
 
@@ -59,10 +60,10 @@ func newRecorder(probes int, period time.Duration) *recorder {
 	return &recorder{period: int64(period), created: time.Now(), schedules: make([]schedule, probes), window: newTotals(3), recent: newTotals(2)}
 }
 
-// nanos is a time in ns since 1970 by a clock that goes on evenly, as the engine's does: who sets the wall's makes nothing late.
+// nanos converts t to Unix nanoseconds using the monotonic clock, so that a change of the system time does not appear as lag.
 func (r *recorder) nanos(t time.Time) int64 { return r.created.UnixNano() + int64(t.Sub(r.created)) }
 
-// podUID is the uid of the pod of probe i; it has the form of one. The seed makes other phases.
+// podUID returns a UUID that encodes the probe index i. The prober derives a probe's phase from the UID, so the seed changes the phases.
 func podUID(i int, seed uint64) string {
 	b := make([]byte, 0, 36)
 	b = append(b, hex8(uint32(i))...)
@@ -73,7 +74,7 @@ func podUID(i int, seed uint64) string {
 
 func hex8(v uint32) string { return strconv.FormatUint(1<<32|uint64(v), 16)[1:] }
 
-// probeIndex is the probe that a uid was made for; -1 for another's.
+// probeIndex extracts the index from a result of podUID. It returns -1 if uid has another format.
 func probeIndex(uid string) int {
 	if len(uid) < 8 {
 		return -1
@@ -85,7 +86,7 @@ func probeIndex(uid string) int {
 	return int(i)
 }
 
-// observe takes an attempt that has just ended.
+// observe records an attempt that has just finished.
 func (r *recorder) observe(id spec.ProbeID, a *spec.Attempt) {
 	now, start := r.nanos(time.Now()), r.nanos(a.Start)
 	i := probeIndex(id.PodUID)
@@ -131,21 +132,21 @@ func (r *recorder) addLagLocked(l dueAttempt) {
 	}
 }
 
-// begin opens the window.
+// begin starts the measurement window.
 func (r *recorder) begin(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.from = r.nanos(at)
 }
 
-// end closes the window: what began before may still be told of.
+// end closes the measurement window. Attempts that are still running can add their lag later.
 func (r *recorder) end(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.to = r.nanos(at)
 }
 
-// result is what the window has come to. Probes that have never been asked were due by latest, a period after they were set.
+// result finalizes and returns the window's totals. A probe without any attempt is treated as first due at latest.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,14 +162,14 @@ func (r *recorder) result(latest time.Time) totals {
 	return r.window
 }
 
-// total is how many attempts have ended.
+// total returns the number of finished attempts.
 func (r *recorder) total() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.all
 }
 
-// sample puts what came since the last one into s.
+// sample stores the totals since the previous call in s, and resets them.
 func (r *recorder) sample(s *Sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -180,11 +181,11 @@ func (r *recorder) sample(s *Sample) {
 	t.lag.Reset()
 }
 
-// ms is a histogram's value in ms.
+// ms converts a histogram value from µs to ms.
 func ms(us int64) float64 { return float64(us) / 1000 }
 
-// spread is how many more probes than on average are due in the slot of a period in which most are: 1 is even. 0 where nothing
-// is due.
+// spread returns the number of probes in the fullest slot of the period, divided by the mean. 1 means a perfectly even schedule,
+// and 0 means that no probe is scheduled.
 func (r *recorder) spread(slot time.Duration) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -205,8 +206,8 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(asked)
 }
 
-// correctOmission is a histogram of latencies of a closed loop as a steady one would have had it: an attempt that lasts longer than
-// interval (in µs) held up others that would have begun meanwhile.
+// correctOmission corrects closed-loop latencies for coordinated omission. For each attempt that took longer than interval (in
+// µs), it adds the attempts that a constant rate would have started during that time.
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := newHistogram()
 	for _, bar := range h.Distribution() {

@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// Results of tests that nobody has made: what their pages show is the same each time.
+// This file has synthetic results, so that the tests of the reports are deterministic.
 
-// aMachine is where they were made.
 func aMachine() Machine {
 	return Machine{
 		CPU: "A processor with a rather long name @ 2.50GHz", CPUs: 2, MemoryBytes: 8 << 30, Kernel: "6.18.0", Arch: "amd64", Go: "go1.26.8",
@@ -15,10 +14,10 @@ func aMachine() Machine {
 	}
 }
 
-// wave goes up and down about mean.
+// wave returns values that oscillate around mean.
 func wave(mean float64, i int) float64 { return mean * (1 + 0.2*math.Sin(float64(i)/3)) }
 
-// aCurve grows towards its end, as latencies do.
+// aCurve returns a latency distribution with a long tail.
 func aCurve(most float64) (c []Point) {
 	for _, q := range percentiles {
 		at := most * math.Pow(q/100, 8)
@@ -27,7 +26,7 @@ func aCurve(most float64) (c []Point) {
 	return c
 }
 
-// aResult is one of probes, of two runs, aClosedLoop another.
+// aResult and aClosedLoop return results of a probe test with two runs.
 func aResult() *Result     { return aResultOf(10 * time.Second) }
 func aClosedLoop() *Result { return aResultOf(0) }
 
@@ -54,7 +53,7 @@ func aResultOf(period time.Duration) *Result {
 	return r
 }
 
-// aFailoverResult has moves of every sort.
+// aFailoverResult returns a result with moves of both classes, with and without overlap.
 func aFailoverResult() *FailoverResult {
 	r := &FailoverResult{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3, Pods: 3, Rounds: 2, Lease: 5, Seed: 1, Losses: []Loss{
 		{Kind: LossKill, Node: "node-2", Detected: 590, Doubled: 1, Moves: []Move{
@@ -71,13 +70,13 @@ func aFailoverResult() *FailoverResult {
 	return r
 }
 
-// aRun is a coordinator's.
+// aRun is a typical run of an ingest test.
 var aRun = ingestRun{
 	Seconds: 20, Offered: 180_000, Ingested: 179_000, CPU: 6 * time.Second, CPUSeconds: 20, RSS: 751 << 20, Anon: 700 << 20,
 	Watcher: watcherTimes{P50: 0.9, P99: 51, N: 200, Curve: aCurve(60)},
 }
 
-// aSample is one of its, at so many seconds.
+// aSample returns the sample for second i of an ingest test.
 func aSample(i int) IngestSample {
 	return IngestSample{
 		At: float64(i), Seconds: 1, Offered: wave(9000, i), CPU: wave(0.3, i), RSS: int64(wave(700<<20, i)), WarmUp: i < 10, Changes: int64(i % 7),
@@ -85,7 +84,7 @@ func aSample(i int) IngestSample {
 	}
 }
 
-// anIngestResult is one of two runs, anExternalIngestResult of a coordinator whose process nothing is known of.
+// anIngestResult returns a result with two runs. anExternalIngestResult returns the same without CPU and memory usage.
 func anIngestResult() *IngestResult { return anIngestResultOf(nil, aRun.CPU) }
 func anExternalIngestResult() *IngestResult {
 	return anIngestResultOf(&ExternalCoordinator{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"}, -1)
@@ -112,7 +111,7 @@ func anIngestResultOf(met *ExternalCoordinator, cpu time.Duration) *IngestResult
 	return t.result(o)
 }
 
-// aFleetResult has all phases.
+// aFleetResult returns a result that includes all phases.
 func aFleetResult() *FleetResult {
 	t := &FleetTest{&IngestTest{cfg: IngestConfig{
 		Agents: 1000, Pods: 30, Probes: 3, Period: 10 * time.Second, Warmup: 10 * time.Second, Duration: 20 * time.Second, Runs: 1, Seed: 1,

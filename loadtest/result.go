@@ -8,9 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Result is what a test has measured: one JSON object, with the same keys always. Figures are medians of the runs, each
-// figure's own, but for Missed and Failed, which are sums over them, and the most of Lag and Latency, which is that of all. A figure
-// that there is not is null.
+// Result is the result of a probe test. Most figures are medians over the runs. Missed and Failed are sums, and the maximum lag
+// and latency cover all runs. The JSON form always has the same keys, with null for figures that don't apply.
 type Result struct {
 	// Test is "probes".
 	Test    string `json:"test"`
@@ -19,41 +18,40 @@ type Result struct {
 	machine Machine
 	Machine *Machine `json:"machine"`
 
-	// ProbesPerSecond counts the attempts that ended in the window.
+	// ProbesPerSecond is the rate of attempts that finished in the measurement window.
 	ProbesPerSecond float64 `json:"probes_per_second"`
-	// CPU is user and system time of the engine's process alone, in µs for each of those attempts. Of exec probes all that
-	// supervisors and containers use comes beside it, and how much of that the commands themselves are; null for others.
+	// CPU is the engine's user and system time per attempt, in µs. For exec probes only, CPUPods is the additional time of
+	// supervisors and containers, and CPUCommands is the commands' part of that.
 	CPU         float64  `json:"cpu_us_per_probe"`
 	CPUPods     *float64 `json:"pods_cpu_us_per_probe"`
 	CPUCommands *float64 `json:"commands_cpu_us_per_probe"`
-	// RSS and Anon are all that the engine's process has, the most of a look each second of the window; AnonEmpty is Anon
-	// before it had a probe.
+	// RSS and Anon are the engine's peak memory in the window, sampled once per second. AnonEmpty is measured before any probe is added.
 	RSS       int64 `json:"rss_bytes"`
 	Anon      int64 `json:"anon_bytes"`
 	AnonEmpty int64 `json:"anon_empty_bytes"`
-	// Lag is how long after it was due an attempt began, attempts that never began included. A probe is due once a period from
-	// its first attempt on, whatever the engine does; null in a closed loop.
+	// Lag is the delay from an attempt's due time to its start, and includes attempts that never started. Due times are one
+	// period apart, counted from the probe's first attempt. The values are nil in a closed loop.
 	Lag latencies `json:"lag_ms"`
 	// Latency is how long attempts took. In a closed loop it is corrected for coordinated omission.
 	Latency latencies `json:"latency_ms"`
-	// Missed attempts had not begun a period after they were due; null in a closed loop.
+	// Missed counts attempts that did not start within one period of their due time. It is nil in a closed loop.
 	Missed *int64 `json:"missed"`
-	// Failed attempts were no success, those of failing targets included.
+	// Failed counts unsuccessful attempts, including those on deliberately failing targets.
 	Failed int64 `json:"failed"`
-	// ConnectionsPerAttempt is what the targets have seen over what the engine has told, from its start to its end: about 1, for the
-	// attempts that the end cuts short are not told; null where the targets are not ours.
+	// ConnectionsPerAttempt cross-checks the engine's count against the targets' count. It is only approximately 1, because
+	// attempts canceled at shutdown are not reported. It is nil unless the test started the targets.
 	ConnectionsPerAttempt *float64 `json:"connections_per_attempt"`
-	// SlotMaxOverMean is how uneven probes lie in their period: most in a slot over the average; null in a closed loop.
+	// SlotMaxOverMean is the number of probes in the fullest slot of the period, divided by the mean. It is nil in a closed loop.
 	SlotMaxOverMean *float64 `json:"slot_max_over_mean"`
 	Targets         int      `json:"targets"`
-	// Period is what was asked for, 0 in a closed loop; EnginePeriod is what the engine was given.
+	// Period is the configured period, or 0 for a closed loop. EnginePeriod is the period that the probes actually had.
 	Period       float64 `json:"period_seconds"`
 	EnginePeriod float64 `json:"engine_period_seconds"`
-	// Duration is one run's, the median.
+	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`
 	WarmUp   float64 `json:"warmup_seconds"`
-	// ClosedLoop asks as fast as the engine can; Saturated is whether it could not ask as often as it was to: in a closed loop
-	// false means that more targets are needed.
+	// ClosedLoop means that the engine probed as fast as possible. Saturated means that it could not keep up with the schedule. A
+	// closed loop that is not saturated needs more targets.
 	ClosedLoop  bool   `json:"closed_loop"`
 	Saturated   bool   `json:"saturated"`
 	InFlight    int    `json:"in_flight_limit"`
@@ -64,11 +62,11 @@ type Result struct {
 	Body        int    `json:"body_bytes"`
 	Seed        uint64 `json:"seed"`
 	Interrupted bool   `json:"interrupted"`
-	// Runs are what each run has measured, Spread the least and the most of them.
+	// Runs has the figures of each run. Spread has the range of the main figures, by JSON name.
 	Runs   []RunFigures      `json:"runs"`
 	Spread map[string]Spread `json:"spread"`
 
-	// Series are the samples of each run, Curves its distributions: for the report.
+	// Series and Curves have each run's samples and distributions, for the HTML report.
 	Series [][]Sample `json:"-"`
 	Curves [][]Point  `json:"-"`
 }
@@ -79,7 +77,7 @@ type latencies struct {
 	Max *float64 `json:"max"`
 }
 
-// RunFigures are those of one run.
+// RunFigures contains the figures of one run.
 type RunFigures struct {
 	ProbesPerSecond float64  `json:"probes_per_second"`
 	CPU             float64  `json:"cpu_us_per_probe"`
@@ -94,13 +92,13 @@ type RunFigures struct {
 	Duration        float64  `json:"duration_seconds"`
 }
 
-// Spread is of one figure over the runs.
+// Spread is the range of a figure over all runs.
 type Spread struct {
 	Min float64 `json:"min"`
 	Max float64 `json:"max"`
 }
 
-// median is that of what of gives; the mean of the two in the middle where there are two.
+// median returns the median of a figure over the runs. There must be at least one run.
 func median[R any, T int64 | float64](runs []R, of func(*R) T) T {
 	all := make([]T, len(runs))
 	for i := range runs {
@@ -113,14 +111,14 @@ func median[R any, T int64 | float64](runs []R, of func(*R) T) T {
 
 func (r *engineRun) rate() float64 { return float64(r.Attempts) / max(r.Seconds, 1e-9) }
 
-// perProbe is a processor time in µs an attempt.
+// perProbe converts a total CPU time in ns to µs per attempt.
 func (r *engineRun) perProbe(ns int64) float64 {
 	return float64(ns) / 1000 / float64(max(r.Attempts, 1))
 }
 
 func (r *engineRun) cpu() float64 { return r.perProbe(int64(r.CPU)) }
 
-// fill makes the result of the runs, of which there is one at least.
+// fill computes the result from one or more runs.
 func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted bool) {
 	cfg := &t.cfg
 	closed := cfg.Period == 0
@@ -134,7 +132,7 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
 	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
-		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // else few were due
+		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // without lag, a low rate only means that few probes were due
 	}))
 	r.Cores, r.EngineCPUs, r.Slow, r.Failing, r.Seed, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), cfg.Slow, cfg.Failing, cfg.Seed, interrupted
 	r.Body = cfg.Body

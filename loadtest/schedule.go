@@ -6,33 +6,32 @@ import (
 	"github.com/musterhq/muster/agent/prober"
 )
 
-// schedule is when one probe is due, in ns since 1970: once a period, counted from its first attempt. The schedule
-// does not move with the engine: an attempt that comes late makes no later one due later, one that never comes is missed, and
-// one between two times, as the engine makes after a doubted one, is in the place of none. The zero schedule is a probe that has
-// not been asked.
+// schedule is the ideal schedule of one probe: once per period, counted from its first attempt. It is independent of the engine,
+// so a late attempt does not shift later due times. Extra attempts between due times, such as retries, are ignored. The zero
+// value means that the probe has had no attempt.
 type schedule struct {
-	// due is when the next attempt is.
+	// due is the due time of the next attempt, in Unix nanoseconds.
 	due int64
 }
 
-// dueResolution is how exactly the due time of a first attempt is known, in ns: engines start attempts at multiples of it.
+// dueResolution is the granularity of due times in ns. The engine starts attempts at multiples of it.
 const dueResolution = int64(prober.FineSlot)
 
-// dueAttempt is an attempt that was due, and how late it began; one that had not begun a period later is missed.
+// dueAttempt is a scheduled attempt and its lag. It is missed if it did not start within one period.
 type dueAttempt struct {
 	due, lag int64
 	missed   bool
 }
 
-// began takes an attempt that began at that time, when by its engine's word it was to begin lag earlier, and tells tell of every
-// attempt that was due until then.
+// began records an attempt's start time and the lag that the engine reported for it. It calls emit for every attempt that was due
+// up to that time.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.Slot(time.Duration(period))) {
 		return
 	}
-	if s.due == 0 || early > 0 { // within a slot: periods are no multiples of slots
-		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // by another clock: nearly a multiple
+	if s.due == 0 || early > 0 { // an attempt can be up to one slot early, because the period may not be a multiple of the slot
+		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round, because the engine's clock differs slightly
 	}
 	for ; at-s.due >= period; s.due += period {
 		emit(dueAttempt{s.due, at - s.due, true})
@@ -41,7 +40,7 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	s.due += period
 }
 
-// ended tells of every attempt that was due before the end and has not begun by then.
+// ended calls emit for every attempt that was due before end and has not started.
 func (s *schedule) ended(end, period int64, emit func(dueAttempt)) {
 	for ; s.due != 0 && s.due < end; s.due += period {
 		emit(dueAttempt{s.due, end - s.due, end-s.due >= period})

@@ -10,28 +10,28 @@ import (
 
 const second = int64(time.Second)
 
-func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
+func TestLateAttemptsDoNotShiftSchedule(t *testing.T) {
 	at := func(s float64) int64 { return 1000*second + int64(s*float64(second)) }
 	for _, c := range []struct {
-		name   string
-		starts []float64
-		lags   []float64
-		missed int
-		end    float64
-		word   float64 // how late the first attempt is by the engine's word
+		name     string
+		starts   []float64
+		lags     []float64
+		missed   int
+		end      float64
+		firstLag float64 // the lag that the engine reports for the first attempt
 	}{
 		{"punctual", []float64{0, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
-		{"each one late alike", []float64{0, 1.2, 2.2}, []float64{0, .2, .2}, 0, 3, 0},
+		{"constant lag", []float64{0, 1.2, 2.2}, []float64{0, .2, .2}, 0, 3, 0},
 		{"late, then in time again", []float64{0, 1.9, 2}, []float64{0, .9, 0}, 0, 3, 0},
 		{"one is left out", []float64{0, 2.5}, []float64{0, 1.5, .5}, 1, 3, 0},
 		{"a stall of three periods", []float64{0, 4, 5}, []float64{0, 3, 2, 1, 0, 0}, 3, 6, 0},
-		{"what slips for good stays late", []float64{0, 1.5, 3, 4.5}, []float64{0, .5, 1, 0, .5}, 1, 5, 0},
-		{"it is never asked again", []float64{0}, []float64{0, 2, 1}, 2, 3, 0},
+		{"lag accumulates", []float64{0, 1.5, 3, 4.5}, []float64{0, .5, 1, 0, .5}, 1, 5, 0},
+		{"no further attempts", []float64{0}, []float64{0, 2, 1}, 2, 3, 0},
 		{"the engine's clock is 100 ns behind", []float64{-1e-7, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
 		{"the first was late", []float64{.5, 1, 2}, []float64{.5, 0, 0}, 0, 3, .5},
 		{"the first was in a later slot than the others", []float64{.005, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
-		{"asked twice after a stall", []float64{0, 2.2, 2.21, 3, 4}, []float64{0, 1.2, .2, 0, 0}, 1, 5, 0},
-		{"asked again between its times", []float64{0, .4, .8, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
+		{"two attempts after a stall", []float64{0, 2.2, 2.21, 3, 4}, []float64{0, 1.2, .2, 0, 0}, 1, 5, 0},
+		{"extra attempts between due times", []float64{0, .4, .8, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var s schedule
@@ -46,7 +46,7 @@ func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
 			for i, start := range c.starts {
 				lag := int64(0)
 				if i == 0 {
-					lag = int64(c.word * float64(second))
+					lag = int64(c.firstLag * float64(second))
 				}
 				s.began(at(start), lag, second, emit)
 			}
@@ -58,7 +58,7 @@ func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
 	}
 }
 
-func TestEveryDueAttemptIsToldOnceAndTheLateOnesAreMissed(t *testing.T) {
+func TestScheduleEmitsEachDueAttemptOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		period := rapid.Int64Range(dueResolution, 10*second).Draw(t, "period")
 		first := 1000 * second
@@ -72,7 +72,7 @@ func TestEveryDueAttemptIsToldOnceAndTheLateOnesAreMissed(t *testing.T) {
 		}
 		s.began(now, 0, period, emit)
 		for range rapid.IntRange(0, 20).Draw(t, "attempts") {
-			// An attempt comes no sooner than the one that is due.
+			// Attempts never start before their due time.
 			now = max(now, s.due) + rapid.Int64Range(0, 3*period).Draw(t, "late")
 			s.began(now, 0, period, emit)
 		}
@@ -84,12 +84,12 @@ func TestEveryDueAttemptIsToldOnceAndTheLateOnesAreMissed(t *testing.T) {
 			}
 		}
 		if next := dues[len(dues)-1] + period; next < end {
-			t.Fatalf("what was due at %d was not told by %d", next, end)
+			t.Fatalf("the attempt due at %d was not emitted by %d", next, end)
 		}
 	})
 }
 
-func TestALatencyOfAClosedLoopCountsForThoseThatItHeldUp(t *testing.T) {
+func TestCorrectsCoordinatedOmission(t *testing.T) {
 	h := newHistogram()
 	for range 1000 {
 		record(h, int64(time.Millisecond))

@@ -23,17 +23,17 @@ import (
 )
 
 const (
-	// maxScrapes is how many requests to the exporter are under way at most: as many as muster's attempts.
+	// maxScrapes limits concurrent requests to the exporter. It equals muster's limit on concurrent attempts.
 	maxScrapes = 256
-	// scrapeTimeout bounds one, the exporter's own time-out of a probe among it.
+	// scrapeTimeout limits one request. It must exceed the exporter's probe timeout.
 	scrapeTimeout = 3 * time.Second
-	// scrapeTick is how often what is due is asked for.
+	// scrapeTick is how often the scraper starts the requests that are due.
 	scrapeTick = time.Millisecond
-	// exporterStartTimeout bounds how long the exporter may take to answer at all.
+	// exporterStartTimeout limits the wait for the exporter to become healthy.
 	exporterStartTimeout = 10 * time.Second
 )
 
-// exporterConfig has the modules by kind. Its time-out is that of all probers.
+// exporterConfig defines one module per probe kind, with the same timeout as the other probers.
 const exporterConfig = `modules:
   http:
     prober: http
@@ -47,19 +47,20 @@ const exporterConfig = `modules:
       preferred_ip_protocol: ip4
 `
 
-// scrapeJob is what a scraper is told.
+// scrapeJob configures the scraper process.
 type scrapeJob struct {
 	peerJob
-	// Exporter is the program, CPU the processor that it is pinned to.
+	// Exporter is the path of blackbox_exporter, and CPU is the CPU to pin it to.
 	Exporter string
 	CPU      int
 }
 
-// RunScraper is the process that starts a blackbox_exporter and asks it for probes, each once a period, evenly spread: it reads its job from
-// in, says the exporter's process id, answers each further line of in by what came of the probes, and ends with in, and the
-// exporter with it. It does what a Prometheus would, but asks for no compression, which is to the exporter's favour. The
-// calling goroutine has to be locked to the process's first thread: whichever way that ends, the kernel ends the exporter. It is not
-// for people to call.
+// RunScraper implements the child process that starts blackbox_exporter and scrapes each probe once per period, evenly spread.
+// Unlike Prometheus, it disables compression, which favours the exporter.
+//
+// It reads its job from in and writes the exporter's PID to out. It responds to each further line with the counts of probe
+// results, and returns when in is closed. The caller must be locked to the main thread, because the kernel kills the exporter
+// when the thread that started it exits.
 func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	lines := bufio.NewReader(in)
 	line, err := lines.ReadBytes('\n')
@@ -100,7 +101,7 @@ func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 }
 
-// exporter is a blackbox_exporter that runs.
+// exporter is a running blackbox_exporter.
 type exporter struct {
 	cmd    *exec.Cmd
 	ended  chan struct{}
@@ -117,7 +118,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		Timeout: scrapeTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: maxScrapes, DisableCompression: true},
 	}}
 	stderr := &tailBuffer{}
-	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address, "--log.level", "error") //nolint:gosec // the user has named it
+	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address, "--log.level", "error") //nolint:gosec // the user chose the program
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	e.cmd.Stdin, e.cmd.Stderr, e.cmd.WaitDelay = strings.NewReader(exporterConfig), stderr, time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -139,23 +140,23 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		}
 		select {
 		case <-e.ended:
-			return nil, fmt.Errorf("%s has ended: %v: %s", j.Exporter, e.cmd.ProcessState, stderr.last)
+			return nil, fmt.Errorf("%s exited: %v: %s", j.Exporter, e.cmd.ProcessState, stderr.last)
 		default:
 		}
 		if time.Now().After(limit) || !sleep(ctx, 20*time.Millisecond) {
-			e.stop() // what it said is whole then
-			return nil, fmt.Errorf("%s does not answer: %w: %s", j.Exporter, err, stderr.last)
+			e.stop() // also waits for the rest of its stderr
+			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr.last)
 		}
 	}
 }
 
 func (e *exporter) stop() {
-	_ = e.cmd.Process.Kill() // it has nothing to put away
+	_ = e.cmd.Process.Kill() // the exporter needs no cleanup
 	<-e.ended
 }
 
-// freeAddress is one that nothing listens at. The host is this process's own: a port that was free a moment ago is taken by others at
-// 127.0.0.1, and what answered would be theirs.
+// freeAddress returns an unused loopback address and port. The IP is derived from the PID, because on 127.0.0.1 another process
+// could take the port before the exporter does.
 func freeAddress() (string, error) {
 	pid := os.Getpid()
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.98.%d.%d:0", pid>>8&0xff, pid&0xff))
@@ -166,7 +167,7 @@ func freeAddress() (string, error) {
 	return l.Addr().String(), nil
 }
 
-// scraper asks an exporter for probes.
+// scraper sends probe requests to an exporter.
 type scraper struct {
 	job                *scrapeJob
 	client             *http.Client
@@ -174,7 +175,7 @@ type scraper struct {
 	successful, failed atomic.Int64
 }
 
-// run asks until ctx ends. What is due while maxScrapes are under way is left out, as whoever scrapes leaves out what would overlap.
+// run scrapes until ctx is canceled. It skips scrapes that are due while all workers are busy, as Prometheus skips overlapping scrapes.
 func (s *scraper) run(ctx context.Context) {
 	work := make(chan int)
 	var all sync.WaitGroup
@@ -200,12 +201,12 @@ func (s *scraper) run(ctx context.Context) {
 	all.Wait()
 }
 
-// urls are what the exporter is asked for, one for each probe.
+// urls returns the exporter URL of each probe.
 func (s *scraper) urls() []string {
 	urls := make([]string, s.job.Targets)
 	address := s.job.Base
 	for i := range urls {
-		target := netip.AddrPortFrom(address, uint16(s.job.Port)).String() //nolint:gosec // it is a port
+		target := netip.AddrPortFrom(address, uint16(s.job.Port)).String() //nolint:gosec // ports fit in uint16
 		if s.job.Kind == KindHTTP {
 			target = "http://" + target + "/ready/" + strconv.Itoa(i)
 		}
@@ -215,7 +216,7 @@ func (s *scraper) urls() []string {
 	return urls
 }
 
-// successLine is the line by which the exporter says so.
+// successLine appears in the exporter's response if the probe succeeded.
 var successLine = []byte("\nprobe_success 1\n")
 
 func (s *scraper) scrape(ctx context.Context, url string) {

@@ -22,8 +22,8 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// simulatedAgent is an agent that holds pods without running them: its session is a real one, and says of every pod that it runs and is
-// ready, and of its probes whatever feed makes.
+// simulatedAgent has a real session with the coordinator but runs no containers. It reports every assigned pod as running and
+// ready, and sends the probe results that feed generates.
 type simulatedAgent struct {
 	maxPods int32
 	session *session.Session
@@ -31,31 +31,31 @@ type simulatedAgent struct {
 	pods    *simulatedPods
 	lease   *simulatedLease
 
-	// stop ends the session once it was started, and ended is closed then.
+	// stop cancels the session, and is nil before start. ended is closed when the session has finished.
 	stop  context.CancelFunc
 	ended chan struct{}
 
 	mu   sync.Mutex
 	conn *grpc.ClientConn
-	// capacity is how many pods it takes.
+	// capacity is the pod limit that the node reports. It is 0 until the agent is admitted.
 	capacity int32
-	// lost agents connect no more.
+	// lost prevents the agent from reconnecting.
 	lost bool
-	// changed is what is believed of probes whose verdicts were changed.
+	// changed has the states passed to setState. All other probes have the verdict success.
 	changed map[spec.ProbeID]spec.ProbeState
 }
 
-// start opens the agent's session, which outlives ctx: end ends it.
+// start opens the agent's session. The session ignores the cancellation of ctx, and runs until close is called.
 func (a *simulatedAgent) start(ctx context.Context) {
 	ctx, a.stop = context.WithCancel(context.WithoutCancel(ctx))
 	a.ended = make(chan struct{})
 	go func() {
 		defer close(a.ended)
-		_ = a.session.Run(ctx) // it goes on until it is ended
+		_ = a.session.Run(ctx) // reconnects until it is canceled
 	}()
 }
 
-// close ends the session in an orderly way, and waits for it.
+// close shuts the session down gracefully and waits for it.
 func (a *simulatedAgent) close() {
 	if a.stop != nil {
 		a.stop()
@@ -63,8 +63,8 @@ func (a *simulatedAgent) close() {
 	}
 }
 
-// admit lets it take its pods, with a new session, which says so. The old one ends in an orderly way: where there are real agents, which
-// are asked and do not hear this one, a node whose session breaks off is lost in less than a second.
+// admit raises the node's pod capacity and reports it in a new session. The old session must close gracefully. Otherwise real
+// agents would fail to reach the node, and it would be declared lost within a second.
 func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
 	a.capacity = a.maxPods
@@ -73,7 +73,7 @@ func (a *simulatedAgent) admit(ctx context.Context) {
 	a.start(ctx)
 }
 
-// cut ends the agent's connection as a loss of its network would, without a word; its session opens anew at once.
+// cut closes the connection abruptly, to simulate a network failure. The session reconnects immediately.
 func (a *simulatedAgent) cut() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -82,7 +82,7 @@ func (a *simulatedAgent) cut() {
 	}
 }
 
-// States are what is believed of its probes.
+// States returns the current state of all the agent's probes.
 func (a *simulatedAgent) States() []spec.ProbeState {
 	ids, _ := a.pods.probes()
 	out := make([]spec.ProbeState, len(ids))
@@ -97,7 +97,7 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 	return out
 }
 
-// setState changes what is believed of a probe, and says so.
+// setState changes a probe's state and reports it to the coordinator.
 func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.mu.Lock()
 	if a.changed == nil {
@@ -108,8 +108,8 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// newSimulatedAgent is the agent of a node that has its certificate; it takes at most so many pods, and none before it is admitted.
-// The run is the test's, and its nodes' label. guard is where the node's guard is asked; empty for none.
+// newSimulatedAgent returns an agent for a node that has joined. Unless admitted is true, it accepts no pods until admit is
+// called. run is the value of the node's simulatedLabel, and guard is the optional address of its guard.
 func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
@@ -147,12 +147,12 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 	return a
 }
 
-// feed observes each probe but skip once a period, at moments that seed spreads over it, until ctx ends. The order of the probes
-// has nothing to do with that of their pods. told is told how many attempts each step had.
+// feed generates one successful attempt per period for each probe except skip, until ctx is canceled. The attempts are evenly
+// spread, in an order that seed determines. It calls count with the size of each batch.
 func (a *simulatedAgent) feed(ctx context.Context, skip *spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
-	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // it is to be the same each time
+	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
-	sleep(ctx, time.Duration(r.Int64N(int64(every)))) // agents do not wake together
+	sleep(ctx, time.Duration(r.Int64N(int64(every)))) // stagger the agents
 	var ids []spec.ProbeID
 	known, start, done := 0, time.Now(), 0
 	for tick := time.NewTicker(every); ; {
@@ -178,15 +178,16 @@ func (a *simulatedAgent) feed(ctx context.Context, skip *spec.ProbeID, period ti
 	}
 }
 
-// A simulated agent makes what is due ten times a period, within these bounds: it goes with a renewal, once a second, anyway.
+// An agent generates results ten times per period, within these bounds. More precision is useless, because results are sent once
+// per second.
 const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 
-// simulatedLease numbers sessions and notes when each was first acknowledged: there is no pod to keep from running on.
+// simulatedLease numbers sessions and records the first acknowledgement after a coordinator restart. It does not fence pods.
 type simulatedLease struct {
 	mu sync.Mutex
-	// sessions is the newest one's number: above that of every one before, also of earlier tests' nodes of that name.
+	// sessions is the latest session number. It starts at the current time, to exceed the numbers that earlier tests used for this node.
 	sessions int64
-	// mark is the newest session when the coordinator was killed, first when one after it was acknowledged first.
+	// mark is the last session before the coordinator was killed. first is the time of the first acknowledgement in a later session.
 	mark  int64
 	first time.Time
 }
@@ -210,31 +211,31 @@ func (l *simulatedLease) Acked(session int64, _ uint64, _ time.Duration) {
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
 
-// markRestart makes only an acknowledgement of a session later than all so far count.
+// markRestart makes firstAck ignore all sessions opened so far.
 func (l *simulatedLease) markRestart() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mark, l.first = l.sessions, time.Time{}
 }
 
-// firstAck is when that came; zero: not yet.
+// firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet.
 func (l *simulatedLease) firstAck() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.first
 }
 
-// simulatedPods are pods that run as soon as they are assigned.
+// simulatedPods replaces the agent's runner. It reports pods as running as soon as they are assigned.
 type simulatedPods struct {
 	mu       sync.Mutex
 	statuses map[string]spec.ReportedStatus
-	// ids are the held pods' probes; version rises with each change of them.
+	// ids lists the probes of all pods. version increases with each call of Assign.
 	ids     []spec.ProbeID
 	version int
-	// since is when all verdicts were reached; believe tells them.
+	// since is the timestamp of all initial verdicts. setState reports a verdict to the coordinator.
 	since    time.Time
 	setState func(spec.ProbeState)
-	// unsent are statuses that were not told yet, more is signalled when there are some.
+	// unsent queues statuses for Next. notify wakes Next after a change.
 	unsent []spec.ReportedStatus
 	notify chan struct{}
 }
@@ -257,7 +258,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 	for _, at := range a.Assigned {
 		stop := at.Stop || at.Pod.Deleting()
 		if was, known := p.statuses[at.Pod.UID]; known && was.Epoch == at.Epoch && was.Stopped == stop {
-			continue // it runs on as it did
+			continue // unchanged
 		}
 		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: runningStatus(at.Pod, now)}
 		if _, known := p.statuses[at.Pod.UID]; !known {
@@ -266,7 +267,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 					if probe != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)
-						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since}) // without an attempt: the first one counts
+						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since}) // the initial state has no attempt
 					}
 				}
 			}
@@ -292,7 +293,6 @@ func (p *simulatedPods) dropLocked(uid string) {
 func (p *simulatedPods) SetRestartPermits([]spec.RestartPermit) {}
 func (p *simulatedPods) Disconnected()                          {}
 
-// NextRestarts has nothing to say: these pods never fail.
 func (p *simulatedPods) LocalPods(context.Context) []spec.LocalPod { return nil }
 
 func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
@@ -303,7 +303,7 @@ func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.Rest
 	return nil, ctx.Err()
 }
 
-// runningStatus is the status of a pod all of whose containers are ready.
+// runningStatus returns a status in which all containers of p are running and ready.
 func runningStatus(p *spec.Pod, since time.Time) spec.PodStatus {
 	s := spec.PodStatus{Phase: spec.PhaseRunning, PodIP: "127.0.0.1", HostIP: "127.0.0.1", StartTime: since}
 	for _, t := range []string{"PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"} {
@@ -346,21 +346,21 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 	}
 }
 
-// changed tells whether the probes are others than those of that version.
+// changed reports whether the probes may have changed since the given version.
 func (p *simulatedPods) changed(version int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.version != version
 }
 
-// probes are those of all pods that are held, and a number that is another after each change.
+// probes returns a copy of the list of probes, and its version.
 func (p *simulatedPods) probes() (ids []spec.ProbeID, version int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.ids), p.version
 }
 
-// count is how many pods are held that are not to stop.
+// count returns the number of pods that are not stopped.
 func (p *simulatedPods) count() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -376,7 +376,7 @@ func (p *simulatedPods) Acked([]container.PodRef, []container.PodRef) {}
 func (p *simulatedPods) Configure(runner.Configs)                     {}
 func (p *simulatedPods) Reopen() <-chan struct{}                      { return nil }
 
-var errSimulated = fmt.Errorf("a simulated agent runs nothing: %w", runner.ErrNotFound)
+var errSimulated = fmt.Errorf("a simulated agent runs no containers: %w", runner.ErrNotFound)
 
 func (p *simulatedPods) Logs(context.Context, string, string, bool, container.LogOptions, io.Writer) error {
 	return errSimulated
@@ -394,7 +394,7 @@ func (p *simulatedPods) Dial(context.Context, string, int) (container.Conn, erro
 	return nil, errSimulated
 }
 
-// simulatedProbes have succeeded since they were assigned.
+// simulatedProbes provides probe states without a history of attempts.
 type simulatedProbes struct{ states func() []spec.ProbeState }
 
 func (p simulatedProbes) States() []spec.ProbeState           { return p.states() }
@@ -407,7 +407,7 @@ func (simulatedProbes) Follow(ctx context.Context, _ func(spec.ProbeID) bool, ta
 	return ctx.Err()
 }
 
-// simulatedEvents never come.
+// simulatedEvents is an event source that stays empty.
 type simulatedEvents struct{}
 
 func (simulatedEvents) Next(ctx context.Context, _ int) ([]spec.Event, error) {

@@ -29,7 +29,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// The kinds of targets: what they answer. The last two answer HTTP.
+// Kinds of targets and probes. KindSlow and KindFailing are HTTP targets.
 const (
 	KindHTTP    = "http"
 	KindHTTPS   = "https"
@@ -41,18 +41,18 @@ const (
 	KindExec = "exec"
 )
 
-// TargetKinds are those that a target can have.
+// TargetKinds lists the valid values of Target.Kind.
 var TargetKinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindSlow, KindFailing}
 
-// Target is something to probe, at every address of 127.0.0.0/8. Other machines do not reach it.
+// Target configures a server for probes. It listens on all of 127.0.0.0/8 and is unreachable from other machines.
 type Target struct {
 	// Kind is one of TargetKinds.
 	Kind string
-	// Port is 0 to 65535; 0 takes a free one.
+	// Port is 0 to 65535. 0 selects a free port.
 	Port int
-	// Delay is after how long a slow target answers, 0 to MaxDelay.
+	// Delay is the response time of a slow target, 0 to MaxDelay.
 	Delay time.Duration
-	// Body is how many bytes HTTP and HTTPS targets answer, 0 to MaxBody.
+	// Body is the size of HTTP and HTTPS response bodies, 0 to MaxBody bytes.
 	Body int
 }
 
@@ -65,15 +65,15 @@ func (t Target) body() string { return strings.Repeat("ok\n", t.Body/3+1)[:t.Bod
 type Listening struct {
 	Kind string
 	Port int
-	// connections counts those that were accepted: it is not the engine's word.
+	// connections counts accepted connections, as an independent check of the prober's count.
 	connections *atomic.Int64
 	run         func(ctx context.Context) error
 }
 
-// Connections is how many have been accepted so far.
+// Connections returns the number of connections accepted so far.
 func (l *Listening) Connections() int64 { return l.connections.Load() }
 
-// Listen opens the target's port. What comes there is answered once Serve has told of it.
+// Listen opens the target's port but does not serve it yet; see Serve.
 func (t Target) Listen() (*Listening, error) {
 	l := &Listening{Kind: t.Kind, connections: &atomic.Int64{}}
 	switch t.Kind {
@@ -86,7 +86,7 @@ func (t Target) Listen() (*Listening, error) {
 		return l, nil
 	case KindHTTPS, KindGRPC:
 	default:
-		return nil, fmt.Errorf("no such kind of target: %q", t.Kind)
+		return nil, fmt.Errorf("unknown kind of target %q", t.Kind)
 	}
 	cert, err := selfSignedCert()
 	if err != nil {
@@ -105,7 +105,7 @@ func (t Target) Listen() (*Listening, error) {
 	return l, nil
 }
 
-// countingListener counts what it accepts.
+// countingListener counts accepted connections.
 type countingListener struct {
 	net.Listener
 	n *atomic.Int64
@@ -119,8 +119,8 @@ func (c *countingListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// loopbackOnly binds a socket to the loopback device: one at 0.0.0.0 then has all of 127.0.0.0/8, and nothing comes from other
-// machines.
+// loopbackOnly binds a socket to the loopback device. A listener on 0.0.0.0 then accepts connections to all of 127.0.0.0/8, but
+// none from other machines.
 func loopbackOnly(_, _ string, c syscall.RawConn) error {
 	var err error
 	if control := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), "lo") }); control != nil {
@@ -131,7 +131,7 @@ func loopbackOnly(_, _ string, c syscall.RawConn) error {
 
 func serveGRPC(ctx context.Context, l net.Listener) error {
 	s := grpc.NewServer()
-	healthpb.RegisterHealthServer(s, health.NewServer()) // it says of itself that it serves
+	healthpb.RegisterHealthServer(s, health.NewServer()) // reports SERVING by default
 	defer context.AfterFunc(ctx, s.Stop)()
 	return s.Serve(l)
 }
@@ -149,7 +149,7 @@ func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body 
 	return nil
 }
 
-// selfSignedCert makes one that nobody has a reason to trust: probes do not ask.
+// selfSignedCert creates a certificate for HTTPS targets. Probes don't verify certificates.
 func selfSignedCert() (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -160,7 +160,7 @@ func selfSignedCert() (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// Serve opens all targets, tells of them, and answers until ctx ends.
+// Serve opens the ports of all targets, calls ready, and serves until ctx is canceled.
 func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var all []*Listening
@@ -180,8 +180,8 @@ func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error
 	return g.Wait()
 }
 
-// RunTargets serves targets for a test: it writes their ports by kind, a line of JSON, answers each line of in by how many connections
-// there have been by kind, and ends with in.
+// RunTargets implements the child process that serves the targets. It first writes the ports by kind as a line of JSON. It then
+// responds to each input line with the connection counts by kind, and returns when in is closed.
 func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -194,7 +194,7 @@ func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writ
 			}
 			return enc.Encode(counts)
 		}
-		go func() { // ends with the process: a read of stdin can't be ended
+		go func() { // may run until the process exits, because a read of stdin can't be canceled
 			defer cancel()
 			for lines := bufio.NewScanner(in); lines.Scan(); {
 				if say((*Listening).Connections) != nil {

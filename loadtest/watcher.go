@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// probeKey is a probe as a watcher of the API knows it: pods of one name follow one another.
+// probeKey identifies a probe in watch events. It uses the pod's UID, because names can be reused.
 type probeKey struct {
 	uid  string
 	kind musterv1.ProbeKind
@@ -24,15 +24,15 @@ type probeKey struct {
 
 func keyOf(p *musterv1.ProbeState) probeKey { return probeKey{p.GetPod().GetUid(), p.GetKind()} }
 
-// watcher is a client that watches every probe of the test, until the coordinator is killed.
+// watcher is an API client that watches all probes of the test and measures the latency of verdict changes.
 type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// sent are changes that no watcher has been told of yet, took how long it was until one was.
+	// sent has the changes that the watch has not delivered yet. took has the latencies of delivered changes.
 	sent map[probeKey]sentChange
 	took *hdrhistogram.Histogram
-	// recent are those since the last sample.
+	// recent has the latencies since the last sample.
 	recent *hdrhistogram.Histogram
 	synced bool
 }
@@ -42,7 +42,7 @@ type sentChange struct {
 	at      time.Time
 }
 
-// run watches until ctx ends.
+// run watches until ctx is canceled.
 func (w *watcher) run(ctx context.Context) error {
 	return follow(ctx, w.target, watchAllProbes, func(m *musterv1.WatchProbesResponse) {
 		w.mu.Lock()
@@ -61,10 +61,10 @@ func (w *watcher) run(ctx context.Context) error {
 	})
 }
 
-// openWatch opens a watch of the API.
+// openWatch opens a watch stream of the API.
 type openWatch[M any] func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[M], error)
 
-// follow takes what a watch tells until ctx ends. One that breaks off is opened anew.
+// follow calls take for each message of a watch until ctx is canceled. It reopens the watch after any error.
 func follow[M any](ctx context.Context, target clientconfig.Context, open openWatch[M], take func(*M)) error {
 	conn, err := dialEagerly(target)
 	if err != nil {
@@ -73,7 +73,7 @@ func follow[M any](ctx context.Context, target clientconfig.Context, open openWa
 	defer conn.Close()
 	for {
 		stream, err := open(ctx, conn)
-		for err == nil { // a coordinator that was killed says why: it was
+		for err == nil { // errors are expected, because the test kills the coordinator
 			var m *M
 			if m, err = stream.Recv(); err == nil {
 				take(m)
@@ -85,7 +85,7 @@ func follow[M any](ctx context.Context, target clientconfig.Context, open openWa
 	}
 }
 
-// dialEagerly connects as soon as there is somebody to connect to.
+// dialEagerly returns a connection that retries every 5 ms, so that gRPC's backoff does not add to the measured recovery time.
 func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 	return target.Dial(
 		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
@@ -106,7 +106,7 @@ func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStre
 	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: testNamespace}})
 }
 
-// change makes the agent say that a probe's verdict is another one now.
+// change makes the agent report a new verdict for a probe, and starts timing its delivery.
 func (w *watcher) change(a *simulatedAgent, id spec.ProbeID, verdict spec.Result) {
 	kind, v := wire.ProbeKindToProto(id.Kind), musterv1.ProbeResult_PROBE_RESULT_SUCCESS
 	if verdict == spec.ResultFailure {
@@ -122,7 +122,7 @@ func (w *watcher) change(a *simulatedAgent, id spec.ProbeID, verdict spec.Result
 	a.setState(spec.ProbeState{ID: id, Verdict: verdict, Since: now, RunLength: 1})
 }
 
-// pending tells whether a change of the probe's verdict has not come yet.
+// pending reports whether the probe has a verdict change that the watch has not delivered yet.
 func (w *watcher) pending(id spec.ProbeID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -130,7 +130,7 @@ func (w *watcher) pending(id spec.ProbeID) bool {
 	return waits
 }
 
-// reset forgets the times so far.
+// reset discards the recorded latencies.
 func (w *watcher) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,7 +138,7 @@ func (w *watcher) reset() {
 	w.recent.Reset()
 }
 
-// sample puts what came since the last one into s.
+// sample stores the latencies since the previous call in s.
 func (w *watcher) sample(s *IngestSample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -146,8 +146,7 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times are the median and the 99th percentile since, in ms, and the curve. What has not come yet counts with the time that it has taken
-// so far, once that is longer than half of the others took.
+// times summarizes the latencies since reset, in ms. An undelivered change counts with its current age if that exceeds the median.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

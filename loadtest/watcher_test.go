@@ -8,7 +8,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func TestAChangeThatNobodyWasToldOfCountsWithItsAge(t *testing.T) {
+func TestUndeliveredChangeCountsWithItsAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &watcher{took: newHistogram(), recent: newHistogram(), sent: map[probeKey]sentChange{}}
 		for range 99 {

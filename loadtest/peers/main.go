@@ -1,5 +1,5 @@
-// Command peers measures muster's prober beside the kubelet's own and Debian's blackbox_exporter, and writes how they compare. It is
-// for "make bench-peers", which builds what it needs; muster itself knows nothing of it.
+// Command peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with "make
+// bench-peers", which builds the required programs.
 package main
 
 import (
@@ -19,17 +19,17 @@ import (
 	"github.com/musterhq/muster/loadtest"
 )
 
-// scrape is the argument that makes this program the process that asks a blackbox_exporter.
+// scrape is the argument that runs this program as the scraper for blackbox_exporter.
 const scrape = "scrape"
 
-// What --quick measures.
+// Settings for --quick.
 const (
 	quickRounds   = 1
 	quickDuration = 5 * time.Second
 )
 
 func init() {
-	runtime.LockOSThread() // the exporter ends with the thread that has started it, and the first one ends last
+	runtime.LockOSThread() // RunScraper must run on the main thread
 }
 
 func main() {
@@ -56,23 +56,23 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f := pflag.NewFlagSet("peers", pflag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.SortFlags = false
-	f.StringSliceVar(&loads, "loads", loads, "what to measure, each KIND:TARGETS:PERIOD; a kind is http or tcp, a period whole seconds")
-	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, "how often each prober has each load, 1 to 100")
-	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long to measure each time, 1s to 1h, after a warm-up of a period and a second")
-	f.BoolVar(&quick, "quick", false, fmt.Sprintf("%d round of %v, and nothing is written: whether it works, and about what comes out", quickRounds, quickDuration))
-	f.StringVar(&write, "write", "", "put the table into this file, between its lines that say so")
-	f.StringVar(&cfg.Muster, "muster", cfg.Muster, "muster's program")
-	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "the program of loadtest/peers/kubelet")
-	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "the blackbox_exporter's program, or its name in PATH; where there is none it is left out")
+	f.StringSliceVar(&loads, "loads", loads, "loads as KIND:TARGETS:PERIOD, with kind http or tcp and a period in whole seconds")
+	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, "measurements per prober and load, 1 to 100")
+	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "length of a measurement after the warm-up, 1s to 1h")
+	f.BoolVar(&quick, "quick", false, fmt.Sprintf("run %d round of %v for a rough result, and ignore --write", quickRounds, quickDuration))
+	f.StringVar(&write, "write", "", "replace the table between the marker lines in this file")
+	f.StringVar(&cfg.Muster, "muster", cfg.Muster, "path of the muster binary")
+	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from loadtest/peers/kubelet")
+	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "path or name of blackbox_exporter; skipped if not found")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if f.NArg() > 0 {
-		return fmt.Errorf("argument %q: there are only flags", f.Arg(0))
+		return fmt.Errorf("unexpected argument %q: this command takes only flags", f.Arg(0))
 	}
 	if quick {
 		if f.Changed("rounds") || f.Changed("duration") {
-			return errors.New("--quick has rounds and a duration of its own: leave out --rounds and --duration")
+			return errors.New("--quick can't be combined with --rounds or --duration")
 		}
 		cfg.Rounds, cfg.Duration, write = quickRounds, quickDuration, ""
 	}
@@ -84,7 +84,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		cfg.Loads = append(cfg.Loads, l)
 	}
 	var document []byte
-	if write != "" { // that it can't be written to is best known before
+	if write != "" { // check the document before the long measurement
 		var err error
 		if document, err = os.ReadFile(write); err != nil {
 			return err
@@ -103,9 +103,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	for name, why := range peers.Skipped() {
-		fmt.Fprintf(stderr, "%s is left out: %s\n", name, why)
+		fmt.Fprintf(stderr, "skipping %s: %s\n", name, why)
 	}
-	fmt.Fprintf(stderr, "about %v\n", peers.EstimatedDuration().Round(10*time.Second))
+	fmt.Fprintf(stderr, "this takes about %v\n", peers.EstimatedDuration().Round(10*time.Second))
 	result, err := peers.Run(ctx, func(p loadtest.PeersProgress) { fmt.Fprintln(stderr, p) })
 	if err != nil {
 		return err
@@ -118,7 +118,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if document, err = loadtest.Insert(document, table); err != nil {
 			return fmt.Errorf("%s: %w", write, err)
 		}
-		if err := os.WriteFile(write, document, 0o644); err != nil { //nolint:gosec // a document, for all to read
+		if err := os.WriteFile(write, document, 0o644); err != nil { //nolint:gosec // documentation is world-readable
 			return err
 		}
 	}
@@ -126,13 +126,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return err
 }
 
-// command is how make is told to measure this once more.
+// command returns the make command that repeats a run with these arguments.
 func command(args []string) string {
 	var flags []string
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(args[i], "=")
 		switch name {
-		case "--write", "--muster", "--kubelet", "--blackbox": // those are make's, and this machine's
+		case "--write", "--muster", "--kubelet", "--blackbox": // paths are specific to this machine
 			if !whole {
 				i++
 			}

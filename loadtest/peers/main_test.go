@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestTheCommandIsWhatMakeIsTold(t *testing.T) {
+func TestCommandOmitsLocalPaths(t *testing.T) {
 	for want, args := range map[string]string{
 		"make bench-peers": "--write docs/performance.md",
 		"make bench-peers PEERS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 --muster m --kubelet=k",
@@ -20,13 +20,13 @@ func TestTheCommandIsWhatMakeIsTold(t *testing.T) {
 	}
 }
 
-func TestWhatMakesNoSenseIsRefusedBeforeAnythingIsMeasured(t *testing.T) {
+func TestRejectsInvalidArgumentsBeforeMeasuring(t *testing.T) {
 	document := filepath.Join(t.TempDir(), "performance.md")
 	if err := os.WriteFile(document, []byte("no place\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for want, args := range map[string]string{
-		"only flags": "quick", "leave out": "--quick --rounds 3", "load \"x\"": "--loads x", "rounds 0": "--rounds 0", "nowhere": "--muster /nowhere",
+		"only flags": "quick", "be combined": "--quick --rounds 3", "load \"x\"": "--loads x", "rounds 0": "--rounds 0", "nowhere": "--muster /nowhere",
 		"want one line": "--write " + document, "no such file": "--write " + document + ".not", "unknown flag": "--fast",
 	} {
 		if err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), want) {

@@ -18,9 +18,9 @@ import (
 const (
 	// repeats is the number of pods or containers in one sample.
 	repeats = 20
-	// settle is the time for work that a runtime does after it has answered, such as garbage collection.
+	// settle is the time allowed for a runtime's background work, such as garbage collection.
 	settle = 500 * time.Millisecond
-	// jobTimeout ends a job that hangs.
+	// jobTimeout stops a job that hangs.
 	jobTimeout = 10 * time.Minute
 
 	// Every container has these settings.
@@ -150,7 +150,7 @@ func (b *bench) measurePull(ctx context.Context) error {
 	return err
 }
 
-// A containerRun starts a container in a pod and returns after its end.
+// A containerRun starts a container in a pod and returns after it has exited.
 type containerRun func(ctx context.Context, pod, name string) error
 
 func (b *bench) runToExit(ctx context.Context, pod, name string) error {
@@ -253,8 +253,8 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	return err
 }
 
-// helperMemory is the private memory of all the runtime's processes except the daemon and the containers' commands, in MiB.
-// It fails if one of them is outside the control group, because its CPU time would be missing from the results.
+// helperMemory returns the private memory of the runtime's processes in MiB, without the daemon and the containers' commands. It
+// fails if a process is outside the cgroup, because its CPU time would be missing from the results.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {
@@ -275,7 +275,7 @@ func (b *bench) helperMemory() (sum float64, err error) {
 			return 0, err
 		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // the job's shell, the job, a zombie
 		case !slices.Contains(members, pid):
-			return 0, fmt.Errorf("process %q is outside the control group", argv)
+			return 0, fmt.Errorf("process %q is outside the cgroup", argv)
 		case pid != b.daemonPID() && !strings.HasPrefix(string(argv), "sleep\x00"):
 			private, err := memory(pid, "Private_")
 			if err != nil {

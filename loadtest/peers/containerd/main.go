@@ -156,7 +156,7 @@ func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 	return samples, err
 }
 
-// removeCgroup removes a control group and its children from all hierarchies. runc uses more of them than muster.
+// removeCgroup removes a cgroup and its children from all hierarchies. runc uses more hierarchies than muster.
 func removeCgroup(path string) error {
 	dirs, err := filepath.Glob("/sys/fs/cgroup/*" + path)
 	for _, dir := range append(dirs, "/sys/fs/cgroup"+path) {

@@ -1,9 +1,8 @@
-// Command kubelet is the kubelet's own prober without a kubelet around it: its real probe manager over its real status manager,
-// results managers and metrics, with pods that are only said to run. It is a process of "make bench-peers", in a module of its own,
-// so that nothing of Kubernetes is ever linked into muster.
+// Command kubelet runs the kubelet's real probe manager, status manager and metrics on fake pods, for "make bench-peers". It is a
+// separate module, so that muster does not depend on k8s.io/kubernetes.
 //
-// It reads a job, one line of JSON, from its stdin; says how many pods it probes, one line of JSON, once all are being probed;
-// answers each further line by the attempts so far, by their results; and ends with its stdin.
+// It reads a job from stdin as one line of JSON, and prints the number of pods when probing has started. It responds to each
+// further line with the attempt counts by result, and exits when stdin is closed.
 package main
 
 import (
@@ -36,15 +35,15 @@ import (
 
 const maxTargets = 200_000
 
-// job is what to probe. It is what loadtest says to a peer.
+// job describes the probes. It mirrors peerJob in package loadtest.
 type job struct {
 	// Kind is http or tcp.
 	Kind string
-	// Targets is how many pods there are, each with a readiness probe.
+	// Targets is the number of pods. Each has one readiness probe.
 	Targets int
-	// Period is each probe's, whole seconds: the kubelet knows no others.
+	// Period is the probe period. The kubelet supports only whole seconds.
 	Period time.Duration
-	// Base is the first pod's address, the others' follow it; Port is everyone's.
+	// The pods have consecutive addresses that start at Base, all with the same Port.
 	Base netip.Addr
 	Port int
 }
@@ -56,7 +55,7 @@ func (j *job) check() error {
 	case j.Targets < 1 || j.Targets > maxTargets:
 		return fmt.Errorf("targets %d: must be 1 to %d", j.Targets, maxTargets)
 	case j.Period < time.Second || j.Period%time.Second != 0:
-		return fmt.Errorf("period %v: must be whole seconds, 1 at least", j.Period)
+		return fmt.Errorf("period %v: must be whole seconds, at least 1s", j.Period)
 	case j.Port < 1 || j.Port > 65535:
 		return fmt.Errorf("port %d: must be 1 to 65535", j.Port)
 	case !j.Base.Is4():
@@ -89,7 +88,7 @@ func run(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err := j.check(); err != nil {
 		return err
 	}
-	counted := probe(ctx, &j)
+	count := probe(ctx, &j)
 	enc := json.NewEncoder(out)
 	if err := enc.Encode(map[string]int{"pods": j.Targets}); err != nil {
 		return err
@@ -101,22 +100,21 @@ func run(ctx context.Context, in io.Reader, out io.Writer) error {
 		case err != nil:
 			return err
 		}
-		told, err := counted()
+		counts, err := count()
 		if err != nil {
 			return err
 		}
-		if err := enc.Encode(told); err != nil {
+		if err := enc.Encode(counts); err != nil {
 			return err
 		}
 	}
 }
 
-// probe has the kubelet's manager probe the pods until the process ends, as the kubelet has it, and returns what counts the
-// attempts by result. What it leaves out is what a kubelet does beside probing: the status manager has no API server to send
-// to, events go nowhere, and what readiness changes ends at the status manager.
-func probe(ctx context.Context, j *job) (counted func() (map[string]int64, error)) {
+// probe starts the kubelet's probe manager and returns a function that counts attempts by result. The rest of the kubelet is
+// omitted: statuses are not sent to an API server, and events are discarded.
+func probe(ctx context.Context, j *job) (count func() (map[string]int64, error)) {
 	registry := metrics.NewKubeRegistry()
-	registry.MustRegister(prober.ProberResults, prober.ProberDuration) // unregistered they would count nothing
+	registry.MustRegister(prober.ProberResults, prober.ProberDuration) // unregistered metrics don't record values
 
 	pods := kubepod.NewBasicPodManager()
 	statuses := status.NewManager(nil, pods, running{}, kubeletutil.NewPodStartupLatencyTracker())
@@ -129,7 +127,7 @@ func probe(ctx context.Context, j *job) (counted func() (map[string]int64, error
 	}
 	recorder := record.NewBroadcaster(record.WithContext(ctx)).NewRecorder(legacyscheme.Scheme, v1.EventSource{Component: "kubelet"})
 	liveness, readiness, startup := results.NewManager(), results.NewManager(), results.NewManager()
-	go func() { // as the kubelet's sync loop does: a manager whose changes nobody takes stands still
+	go func() { // drain updates like the kubelet's sync loop, or the probe workers would block
 		for {
 			select {
 			case <-ctx.Done():
@@ -141,7 +139,7 @@ func probe(ctx context.Context, j *job) (counted func() (map[string]int64, error
 			}
 		}
 	}()
-	// Only in its first period a manager spreads probes over their period: nothing slow may stand between this and the pods.
+	// Add the pods right after creating the manager. It only spreads probes that are added during its first period.
 	manager := prober.NewManager(statuses, liveness, readiness, startup, nil, recorder)
 	for _, p := range all {
 		manager.AddPod(ctx, p)
@@ -149,12 +147,12 @@ func probe(ctx context.Context, j *job) (counted func() (map[string]int64, error
 	return func() (map[string]int64, error) { return attempts(registry) }
 }
 
-// running says of every pod that it may run.
+// running reports that every pod may have running containers.
 type running struct{}
 
 func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }
 
-// pod is the i-th, with the defaults that the API server would have put in.
+// pod returns the i-th pod, with the API server's defaults filled in.
 func pod(j *job, i int) *v1.Pod {
 	handler := v1.ProbeHandler{TCPSocket: &v1.TCPSocketAction{Port: intstr.FromInt(j.Port)}}
 	if j.Kind == "http" {
@@ -180,7 +178,7 @@ func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
 	started, ip := true, address.String()
 	return v1.PodStatus{
 		Phase: v1.PodRunning, PodIP: ip, PodIPs: []v1.PodIP{{IP: ip}},
-		Conditions: []v1.PodCondition{ // readiness changes the last two
+		Conditions: []v1.PodCondition{ // the status manager updates the last two conditions
 			{Type: v1.PodScheduled, Status: v1.ConditionTrue}, {Type: v1.PodInitialized, Status: v1.ConditionTrue},
 			{Type: v1.ContainersReady, Status: v1.ConditionFalse}, {Type: v1.PodReady, Status: v1.ConditionFalse},
 		},
@@ -191,13 +189,13 @@ func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
 	}
 }
 
-// attempts are those so far by result, as the manager's own metrics have them.
+// attempts reads the attempt counts by result from the probe manager's metrics.
 func attempts(registry metrics.KubeRegistry) (map[string]int64, error) {
 	families, err := registry.Gather()
 	if err != nil {
 		return nil, fmt.Errorf("read the metrics: %w", err)
 	}
-	told := map[string]int64{"successful": 0, "failed": 0, "unknown": 0}
+	counts := map[string]int64{"successful": 0, "failed": 0, "unknown": 0}
 	for _, f := range families {
 		if f.GetName() != "prober_probe_total" {
 			continue
@@ -205,10 +203,10 @@ func attempts(registry metrics.KubeRegistry) (map[string]int64, error) {
 		for _, m := range f.GetMetric() {
 			for _, l := range m.GetLabel() {
 				if l.GetName() == "result" {
-					told[l.GetValue()] += int64(m.GetCounter().GetValue())
+					counts[l.GetValue()] += int64(m.GetCounter().GetValue())
 				}
 			}
 		}
 	}
-	return told, nil
+	return counts, nil
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// peer runs the program as a function, and asks it.
+// peer runs the program in-process and communicates with it over pipes.
 type peer struct {
 	in    io.WriteCloser
 	lines *bufio.Reader
@@ -38,40 +38,40 @@ func start(t *testing.T, job string) *peer {
 	return p
 }
 
-func (p *peer) hear(t *testing.T) map[string]int64 {
+func (p *peer) receive(t *testing.T) map[string]int64 {
 	t.Helper()
 	line, err := p.lines.ReadBytes('\n')
 	if err != nil {
-		t.Fatalf("hear: %v", err)
+		t.Fatalf("receive: %v", err)
 	}
-	var told map[string]int64
-	if err := json.Unmarshal(line, &told); err != nil {
-		t.Fatalf("hear %s: %v", line, err)
+	var counts map[string]int64
+	if err := json.Unmarshal(line, &counts); err != nil {
+		t.Fatalf("receive %s: %v", line, err)
 	}
-	return told
+	return counts
 }
 
-func (p *peer) ask(t *testing.T) map[string]int64 {
+func (p *peer) query(t *testing.T) map[string]int64 {
 	t.Helper()
 	if _, err := io.WriteString(p.in, "\n"); err != nil {
 		t.Fatal(err)
 	}
-	return p.hear(t)
+	return p.receive(t)
 }
 
-// until asks until so many attempts more than at first have come to this.
+// until polls until the count of the given result has increased by more.
 func (p *peer) until(t *testing.T, result string, more int64) {
 	t.Helper()
-	first := p.ask(t) // Kubernetes counts in a process, not in a manager
-	told := first
-	for deadline := time.Now().Add(30 * time.Second); told[result]-first[result] < more; time.Sleep(50 * time.Millisecond) {
-		if told = p.ask(t); time.Now().After(deadline) {
-			t.Fatalf("still %v, at first %v", told, first)
+	first := p.query(t) // the metrics are global, so they include earlier tests
+	counts := first
+	for deadline := time.Now().Add(30 * time.Second); counts[result]-first[result] < more; time.Sleep(50 * time.Millisecond) {
+		if counts = p.query(t); time.Now().After(deadline) {
+			t.Fatalf("still %v, at first %v", counts, first)
 		}
 	}
 }
 
-func TestEveryPodIsAskedAtAnAddressOfItsOwnAndCounted(t *testing.T) {
+func TestProbesAndCountsEachPod(t *testing.T) {
 	var mu sync.Mutex
 	seen := map[string]int{}
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -89,15 +89,15 @@ func TestEveryPodIsAskedAtAnAddressOfItsOwnAndCounted(t *testing.T) {
 	s.Start()
 	defer s.Close()
 	p := start(t, fmt.Sprintf(`{"Kind":"http","Targets":3,"Period":1000000000,"Base":"127.90.0.1","Port":%d}`, l.Addr().(*net.TCPAddr).Port))
-	if told := p.hear(t); told["pods"] != 3 {
-		t.Fatalf("said %v, want 3 pods", told)
+	if counts := p.receive(t); counts["pods"] != 3 {
+		t.Fatalf("got %v, want 3 pods", counts)
 	}
 	p.until(t, "successful", 6)
 	mu.Lock()
 	defer mu.Unlock()
 	for i := range 3 {
 		if at := fmt.Sprintf("127.90.0.%d/ready/%d", i+1, i); seen[at] < 1 {
-			t.Errorf("%s was never asked: %v", at, seen)
+			t.Errorf("%s was never probed: %v", at, seen)
 		}
 	}
 	p.in.Close()
@@ -106,7 +106,7 @@ func TestEveryPodIsAskedAtAnAddressOfItsOwnAndCounted(t *testing.T) {
 	}
 }
 
-func TestAClosedPortIsAFailedTCPProbe(t *testing.T) {
+func TestTCPProbeOfClosedPortFails(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -114,13 +114,13 @@ func TestAClosedPortIsAFailedTCPProbe(t *testing.T) {
 	port := l.Addr().(*net.TCPAddr).Port
 	l.Close()
 	p := start(t, fmt.Sprintf(`{"Kind":"tcp","Targets":1,"Period":1000000000,"Base":"127.0.0.1","Port":%d}`, port))
-	if told := p.hear(t); told["pods"] != 1 {
-		t.Fatalf("said %v, want one pod", told)
+	if counts := p.receive(t); counts["pods"] != 1 {
+		t.Fatalf("got %v, want one pod", counts)
 	}
 	p.until(t, "failed", 2)
 }
 
-func TestAJobThatCannotBeIsRefusedByItsField(t *testing.T) {
+func TestInvalidJobErrorNamesField(t *testing.T) {
 	for _, c := range []struct{ job, want string }{
 		{`{"Kind":"exec","Targets":1,"Period":1000000000,"Base":"127.0.0.1","Port":80}`, "kind"},
 		{`{"Kind":"tcp","Targets":0,"Period":1000000000,"Base":"127.0.0.1","Port":80}`, "targets"},

@@ -32,7 +32,7 @@ func endpoints(i, shift int) *discovery.EndpointSlice {
 	return s
 }
 
-// cpu includes the nft processes.
+// cpu returns the CPU time of this process and its nft child processes.
 func cpu() (sum time.Duration) {
 	for _, who := range []int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
 		var u syscall.Rusage
