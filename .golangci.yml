@@ -45,7 +45,7 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$
-          msg: pure packages are told the time
+          msg: pure packages take the time as an argument
     depguard:
       rules:
         pure:
@@ -69,20 +69,20 @@ linters:
             - github.com/musterhq/muster/internal/spec
           deny:
             - pkg: context
-              desc: pure packages decide at once
+              desc: pure packages must not block
             - pkg: log
-              desc: pure packages have no log
+              desc: pure packages must not log
             - pkg: log/slog
-              desc: pure packages have no log
+              desc: pure packages must not log
             - pkg: net/http
-              desc: pure packages do nothing
+              desc: pure packages must not perform I/O
             - pkg: os
-              desc: pure packages do nothing
+              desc: pure packages must not perform I/O
         fence:
           files: ["${base-path}/internal/fence/*.go", "!$test"]
           deny:
             - pkg: github.com/musterhq/muster
-              desc: the fence is in the tiny binary and imports the standard library only
+              desc: the fence is in the supervisor binary and imports the standard library only
         tiny:
           list-mode: strict
           files: ["${base-path}/agent/supervisor/*.go", "${base-path}/cmd/muster-supervisor/*.go", "!$test"]
@@ -97,11 +97,11 @@ linters:
             - github.com/musterhq/muster/agent/guard
           deny:
             - pkg: net/http
-              desc: too large for the tiny binary
+              desc: too large for the supervisor binary
             - pkg: crypto
-              desc: too large for the tiny binary
+              desc: too large for the supervisor binary
             - pkg: encoding/gob
-              desc: too large for the tiny binary
+              desc: too large for the supervisor binary
         agent:
           files: ["${base-path}/agent/**"]
           deny:
@@ -157,36 +157,36 @@ linters:
             - "!${base-path}/coordinator/web/*.go"
           deny:
             - pkg: github.com/musterhq/muster/gen
-              desc: plain values inside, proto on the wire and in etcd
+              desc: use the types of internal/spec; proto types are for the API and the store
         k8s:
           files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go", "!${base-path}/cmd/muster/client/print.go", "!${base-path}/cmd/muster/client/columns.go"]
           deny:
             - pkg: k8s.io
-              desc: only internal/manifest knows Kubernetes' types
+              desc: only internal/manifest may import Kubernetes types
             - pkg: sigs.k8s.io/json
-              desc: only internal/manifest knows Kubernetes' types
+              desc: only internal/manifest may import Kubernetes types
         gossip:
           files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/simnet/*.go"]
           deny:
             - pkg: github.com/hashicorp/memberlist
-              desc: only internal/membership knows memberlist
+              desc: only internal/membership may import memberlist
   exclusions:
     generated: strict
     paths:
       - ^gen/
     rules:
-      # The clock is forbidden in the pure core only.
+      # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
         path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartlimit|coordinator/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
-      # What is written through a file is closed with a look at the error; what was only read or spoken to is just closed.
+      # Errors from Close only matter for written files, and that code checks them explicitly.
       - linters: [errcheck]
         text: Close. is not checked
-      # Below a pod and beside a dying one, a close or a kill that fails leaves nothing to do but to go on.
+      # Code that supervises or tears down pods can't recover from a failed close or kill.
       - linters: [errcheck]
         path: ^agent/(supervisor|guard|container/process)/
-      # Tests log nothing for people and may ignore what only cleans up.
+      # Tests are exempt from the logging rules and may ignore cleanup errors.
       - linters: [errcheck, sloglint]
         path: _test\.go$
 

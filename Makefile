@@ -1,18 +1,18 @@
 # "make" lists the targets. Only Go and make are needed for build, test and demo; the other tools are built from source,
 # at the versions that internal/tools pins.
 
-# One set of flags for every build: each other one fills the build cache once more. Only -race needs its own.
+# All builds except -race use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 export GOFLAGS := -trimpath -buildvcs=false
 
 buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
 goverter := go tool -modfile=internal/tools/gen/go.mod goverter
-# The tests that start whole clusters measure time: they run by themselves, but for those that mostly wait.
+# Cluster tests are timing-sensitive, so they run apart from other packages. Only those that mostly wait run in parallel.
 e2e  := -parallel 7 ./internal/clustertest/...
 rest  = $$(go list ./... | grep -v /internal/clustertest)
-# An ordinary user who owns nothing.
-nobody := 65534
+# The unprivileged user for test-user.
+test_uid := 65534
 # Where the images of real servers are cached.
 IMAGES ?= .cache/images
 # The commit in "muster version". Set it by hand to build without a Git checkout.
@@ -26,7 +26,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-14s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: build
-build: ## build bin/muster, with the tiny binary in it
+build: ## build bin/muster, with the supervisor binary embedded
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
 	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o bin/muster ./cmd/muster
 
@@ -35,28 +35,28 @@ build-arm64: ## check that the supervisor and the agent compile for arm64
 	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
 
 .PHONY: demo
-demo: build ## show a cluster, a failing probe and a dying node on this machine
+demo: build ## show a cluster, a failing probe and a node failure on this machine
 	sh deploy/examples/demo.sh
 
 .PHONY: test
-test: build ## run the tests, those with real clusters at the end; no root and no network needed
+test: build ## run the package tests, then the cluster tests (needs neither root nor a network)
 	go test $(rest)
 	MUSTER_BIN=$(CURDIR)/bin/muster go test -timeout 15m $(e2e)
 
 .PHONY: test-user
-test-user: build ## as root: run the tests with real clusters once more as an ordinary user
-	internal/tools/as-user.sh $(nobody) $(CURDIR)/bin/muster
+test-user: build ## as root: run the cluster tests as a non-root user
+	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test -race -short $(rest)
 
 .PHONY: model
-model: ## explore the fence's model: 300,000 seeded histories
+model: ## check the fence's model with 300,000 seeded histories
 	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/...
 
 .PHONY: soak
-soak: build ## run everything long, 20 rounds of every failure among it
+soak: build ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
 	if [ "$$(id -u)" = 0 ]; then $(MAKE) soak-images; else echo 'not root: skipping soak-images'; fi
@@ -73,19 +73,19 @@ soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Jav
 	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run RealServers $(e2e)
 
 .PHONY: crosscheck
-crosscheck: ## compare control groups with those of containerd/cgroups
+crosscheck: ## compare cgroup handling with containerd/cgroups
 	cd agent/cgroup/crosscheck && go vet ./... && go test -count=1 ./...
 
 .PHONY: oracle
-oracle: ## hold defaults and validation of generated pods against Kubernetes itself
+oracle: ## compare defaulting and validation of generated pods with Kubernetes
 	cd internal/oracle && go vet ./... && go test -count=1 -v -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
 
 .PHONY: mutants
-mutants: ## seed faults into the code of the probe rules and of the fence: fail when no test notices one
+mutants: ## check that the tests catch bugs injected into the probe rules and the fence
 	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./internal/mutants
 
 .PHONY: fuzz
-fuzz: ## hold the two ways of an HTTP attempt together, against a server that is hostile: 30 seconds, or MUSTER_FUZZ
+fuzz: ## fuzz both HTTP probe implementations and compare their results (30s, or MUSTER_FUZZ)
 	go test -run '^$$' -fuzz FuzzBothWays -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probe
 
 .PHONY: bench
@@ -93,29 +93,29 @@ bench: ## run the benchmarks
 	go test -run '^$$' -bench . $(rest)
 
 .PHONY: bench-services
-bench-services: build ## as root: measure 5,000 Services, next to kube-proxy (needs nft)
+bench-services: build ## as root: compare muster with kube-proxy at 5,000 Services (needs nft)
 	cd loadtest/peers/kubelet && go test -c -o $(CURDIR)/bin/kube-proxy.test ./kubeproxy
 	MUSTER_KUBE_PROXY=$(CURDIR)/bin/kube-proxy.test go test -run '^$$' -bench . -benchtime 3s ./agent/network/proxy
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./internal/clustertest
 
 .PHONY: bench-peers
-bench-peers: build ## measure muster's prober beside the kubelet's own and blackbox_exporter, 20 minutes (PEERS=--quick: 3), into docs/performance.md
+bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (20 min; PEERS=--quick only prints, 3 min)
 	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
 	go build -o bin/bench-peers ./loadtest/peers
 	bin/bench-peers --write docs/performance.md $(PEERS)
 
 .PHONY: bench-images
-bench-images: build $(IMAGES)/built ## as root: compare muster with containerd, into docs/performance.md (needs mmdebstrap, containerd)
+bench-images: build $(IMAGES)/built ## as root: compare muster with containerd; updates docs/performance.md (needs mmdebstrap, containerd)
 	cd loadtest/peers/containerd && go build -tags supervisor_embedded -o $(CURDIR)/bin/bench-images .
 	bin/bench-images --images $(IMAGES) $(or $(BENCH),--write docs/performance.md)
 
 .PHONY: cover
-cover: ## write cover.out and show how much each package's tests cover
+cover: ## write cover.out and show the test coverage per package
 	go test -short -coverprofile cover.out $(rest)
 	go tool cover -func cover.out | tail -n 1
 
 .PHONY: lint
-lint: ## check style and the borders of imports
+lint: ## check style and import rules
 	$(lint) run
 
 .PHONY: fmt
@@ -135,22 +135,22 @@ gen-check: ## fail if generated code is out of date
 		{ echo 'generated code is out of date: run "make gen"' >&2; exit 1; }
 
 .PHONY: proto-check
-proto-check: ## lint proto/, and fail when it breaks clients of the API in proto/muster.binpb
+proto-check: ## lint proto/, and check it for breaking changes against proto/muster.binpb
 	$(buf) lint
 	$(buf) breaking --against proto/muster.binpb
 
 .PHONY: proto-image
-proto-image: ## take proto/ as it is as the API that must not be broken
+proto-image: ## save the current API as the baseline for proto-check
 	$(buf) build --exclude-source-info -o proto/muster.binpb
 
 .PHONY: fresh
-fresh: ## run demo and test in fresh clones with empty caches, as root and as an ordinary user
+fresh: ## run demo and test in fresh clones with empty caches, as root and as a non-root user
 	internal/tools/fresh.sh
 
 .PHONY: tools-ci
-tools-ci: ## install what CI needs beside Go and make, with apt-get
+tools-ci: ## install the tests' system dependencies with apt-get
 	internal/tools/install.sh
 
 .PHONY: ci
-ci: ## what has to pass: test, lint, cross-check, oracle, seeded faults, fuzzing, generated code, API, race detector, model, arm64, and an ordinary user's run
+ci: ## run all checks that a change must pass
 	internal/tools/ci.sh test lint crosscheck oracle mutants fuzz gen-check proto-check test-race model build-arm64 test-user

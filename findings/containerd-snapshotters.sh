@@ -2,7 +2,7 @@
 # containerd 1.6.20 (Debian 12): the files of an image depend on the snapshotter.
 #
 # The default snapshotter, overlayfs, unpacks each layer into an empty directory. The native one unpacks it on top of the lower layers.
-# 1. A layer has lib/extra, and /lib is a link to usr/lib below. With overlayfs /lib becomes a directory, and /lib/libc is gone.
+# 1. A layer has lib/extra, and /lib is a link to usr/lib in a lower layer. With overlayfs /lib becomes a directory, and /lib/libc is gone.
 # 2. A layer has a hard link to a file of a lower layer. With overlayfs the image can't be unpacked.
 #
 # muster unpacks each layer on a mounted overlay of the lower ones. Output seen:
@@ -12,7 +12,7 @@
 # Needs root and Debian's containerd. Exit status 1: the behaviour has changed.
 set -eu
 containerd --version | grep -q ' 1\.6\.20' || { echo "needs containerd 1.6.20" >&2; exit 2; }
-# New PID and mount namespaces end containerd and its mounts with the script, and keep its files in a private /run.
+# With new PID and mount namespaces and a private /run, containerd and its mounts and files disappear when the script exits.
 [ $$ = 1 ] || exec unshare --pid --fork --mount-proc --net sh "$0"
 mount -t tmpfs tmpfs /run
 dir=$(mktemp -d -p /var/tmp)

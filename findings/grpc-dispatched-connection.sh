@@ -1,12 +1,11 @@
 #!/bin/sh
-# grpc-go v1.85.1: the server clears the deadline of a connection that it has given away.
+# grpc-go v1.85.1: the server clears the deadline of a connection that it has handed off.
 #
-# credentials.ErrConnDispatched lets ServerHandshake hand a connection to another server on the same port. The documentation says that gRPC leaves such a
-# connection open, so one would expect that it does not touch it any more. But after ServerHandshake has returned, the server still removes
-# the deadline of the raw connection: one that the new owner has set is gone, and its read waits for ever. Limit the time with a timer that closes the
-# connection instead.
+# With credentials.ErrConnDispatched, ServerHandshake can pass a connection to another server on the same port. The documentation
+# says that gRPC leaves such a connection open. However, the server still clears its deadline after ServerHandshake returns, so a read
+# by the new owner can block forever. As a workaround, use a timer that closes the connection.
 #
-# Here the new owner sets a deadline of 0.3 s. Output seen, where the client ends the connection after 2 s:
+# Here the new owner sets a deadline of 0.3 s, and the client disconnects after 2 s. Output seen:
 #   grpc 1.85.1: read ended after 2.0s: EOF
 #
 # On loopback. Exit status 1: the behaviour has changed.

@@ -1,10 +1,9 @@
 #!/bin/sh
-# memberlist v0.7.0: members that were apart for long never find each other again.
+# memberlist v0.7.0: members do not reconnect after a long partition.
 #
-# After a network partition both sides have declared the other one dead. One would expect that they meet again when the network is back:
-# each knows the other's address, and a full state exchange with a random member is due every 15 s. But dead members get gossip only for
-# GossipToTheDeadTime (30 s by default, 2 s here), and are never chosen for a state exchange. So both sides stay apart until somebody calls
-# Join. Programs have to do this themselves; Serf and Consul have loops for it.
+# During a network partition, each side declares the other dead. Both still know the other's address, and exchange their full state
+# with a random member every 15 s. However, dead members receive gossip only for GossipToTheDeadTime (30 s by default, 2 s here), and
+# are never chosen for a state exchange. The sides stay separate until the application calls Join. Serf and Consul have loops for this.
 #
 # Output seen:
 #   joined:                      a sees 2 members, b sees 2

@@ -1,10 +1,10 @@
 #!/bin/sh
-# as-user.sh UID PROGRAM: runs the tests with real clusters against PROGRAM as that user, who owns nothing but a
-# directory of its own. Only root can do that; for anybody else there is nothing to do.
+# as-user.sh UID PROGRAM runs the cluster tests against the muster binary PROGRAM as user UID, with a temporary home directory.
+# It does nothing unless it is run as root.
 set -eu
 cd "$(dirname "$0")/../.."
 if [ "$(id -u)" -ne 0 ]; then
-	echo "not root: the tests have run as an ordinary user already"
+	echo "not root: the tests have already run as a non-root user"
 	exit 0
 fi
 command -v setpriv >/dev/null || {
@@ -12,7 +12,7 @@ command -v setpriv >/dev/null || {
 	[ -z "${CI:-}" ]
 	exit
 }
-dir=$(mktemp -d -p /var/tmp) # pods have a /tmp of their own
+dir=$(mktemp -d -p /var/tmp) # pods have a private /tmp
 trap 'rm -rf "$dir"' EXIT
 go test -c -o "$dir/e2e" ./internal/clustertest
 go build -o "$dir/sample" ./deploy/examples/sample

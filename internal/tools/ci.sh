@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs the targets given, one after the other, and says at the end how long each took. Stops at the first that fails.
+# Runs the given make targets in order and prints how long each took. Stops at the first failure.
 # With CI=true it installs missing tools first.
 set -eu
 cd "$(dirname "$0")/../.."

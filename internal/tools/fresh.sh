@@ -1,12 +1,12 @@
 #!/bin/sh
-# Clones what is committed into directories of its own and runs "make demo" and "make test" there with empty caches, as
-# root and as an ordinary user; without root only as the user who runs it. Says how long each took.
+# Runs "make demo" and "make test" in a fresh clone with empty caches, and prints how long each took.
+# If it is run as root, it repeats both as a non-root user.
 set -eu
 cd "$(dirname "$0")/../.."
 source=$PWD
 user=65534
 times=
-# Not below /tmp, which pods do not see.
+# Use /var/tmp, because pods can't see the machine's /tmp.
 dir=$(mktemp -d /var/tmp/muster-fresh.XXXXXX)
 finish() {
 	chmod -R u+w "$dir" # Go's module cache is read-only
@@ -16,7 +16,7 @@ trap finish EXIT
 trap 'exit 130' INT TERM HUP
 chmod 755 "$dir"
 
-# run NAME COMMAND…: COMMAND starts a program as that user.
+# run NAME COMMAND... tests one clone. COMMAND is the prefix that selects the user.
 run() {
 	name=$1
 	shift
@@ -42,7 +42,7 @@ if [ "$(id -u)" -eq 0 ]; then
 	run root env
 	run "user-$user" setpriv --reuid "$user" --regid "$user" --clear-groups
 else
-	echo "not root: only as user $(id -u)"
+	echo "not root: testing only as user $(id -u)"
 	run "self" env
 fi
 printf '\n%s' "$times"

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Installs what the tests need beside Go and make and this machine lacks: a C compiler for the race detector, git for
-# make fresh, setpriv to run as an ordinary user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, redis for the shop, Prometheus for the alert rules, and Chromium to open load tests' reports.
+# Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
+# make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
+# nft to list rules, redis for the shop example, Prometheus for the alert rules, and Chromium to open load tests' reports.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }

@@ -1,5 +1,7 @@
-// Command watch prints every change of a probe's verdict. "muster config export DIR" writes the certificates it needs;
-// start it with DIR and the address of the API: go run ./docs/examples/watch DIR 127.0.0.1:7700
+// Command watch prints every change of a probe's verdict. Export the client certificates, then pass their directory and the API address:
+//
+//	muster config export DIR
+//	go run ./docs/examples/watch DIR 127.0.0.1:7700
 package main
 
 import (
@@ -37,7 +39,7 @@ func main() {
 	for {
 		change, err := stream.Recv()
 		check(err)
-		if p := change.GetProbe(); p != nil { // none with SYNCED, which ends the first round
+		if p := change.GetProbe(); p != nil { // the SYNCED message, which ends the initial list, has no probe
 			fmt.Println(change.GetType(), p.GetPod().GetName(), p.GetContainer(), p.GetKind(), p.GetVerdict())
 		}
 	}
