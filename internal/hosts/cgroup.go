@@ -145,8 +145,8 @@ func (all cgroups) remove() error {
 // removeCgroup removes a cgroup recursively. It retries until the deadline, because exited processes can briefly keep a cgroup busy.
 func removeCgroup(dir string, deadline time.Time) error {
 	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return ignore(err, os.ErrNotExist)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
 	for _, e := range entries {
 		if e.IsDir() {
@@ -164,13 +164,6 @@ func removeCgroup(dir string, deadline time.Time) error {
 		}
 		time.Sleep(time.Millisecond)
 	}
-}
-
-func ignore(err, which error) error {
-	if errors.Is(err, which) {
-		return nil
-	}
-	return err
 }
 
 // Sweep removes the cgroups of hosts whose creating process no longer exists. The kernel frees all other resources of such hosts.

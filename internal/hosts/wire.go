@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/google/nftables"
@@ -53,26 +54,13 @@ func (n *Net) plug(h *host) error {
 	if err := n.links.LinkAdd(veth); err != nil {
 		return fmt.Errorf("add the veth pair: %w", err)
 	}
-	in, err := netlink.NewHandleAt(h.net)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	lo, err := in.LinkByName("lo")
-	if err != nil {
-		return err
-	}
-	eth0, err := in.LinkByName("eth0")
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(in.LinkSetUp(lo), in.AddrAdd(eth0, inet(h.addr)), in.LinkSetUp(eth0)); err != nil {
-		return err
-	}
-	if err := n.addNeighbours(h, in, eth0); err != nil {
-		return err
-	}
-	return n.syncPort(h)
+	return h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
+		lo, err := in.LinkByName("lo")
+		if err != nil {
+			return err
+		}
+		return errors.Join(in.LinkSetUp(lo), in.AddrAdd(eth0, inet(h.addr)), in.LinkSetUp(eth0), n.addNeighbours(h, in, eth0), n.syncPort(h))
+	})
 }
 
 // addNeighbours adds an ARP entry to h for every other host.
@@ -121,19 +109,11 @@ func (n *Net) SetAddress(name, to string) error {
 
 // updateNeighbour replaces the ARP entry that h has for the previous address of another host.
 func (h *host) updateNeighbour(other *host, was netip.Addr) error {
-	in, err := netlink.NewHandleAt(h.net)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	eth0, err := in.LinkByName("eth0")
-	if err != nil {
-		return err
-	}
-	now := neighbour(eth0, other)
-	before := *now
-	before.IP = was.AsSlice()
-	return errors.Join(in.NeighDel(&before), in.NeighSet(now))
+	return h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
+		old := neighbour(eth0, other)
+		old.IP = was.AsSlice()
+		return errors.Join(in.NeighDel(old), in.NeighSet(neighbour(eth0, other)))
+	})
 }
 
 // neighbour returns a permanent ARP entry for another host. Dynamic entries are limited to about 1,000 across all namespaces,
@@ -240,15 +220,22 @@ func (n *Net) LinkUp(name string) error {
 	return n.withEth0(name, "bring up", (*netlink.Handle).LinkSetUp)
 }
 
-func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) (err error) {
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("%s eth0 of %s: %w", what, name, err)
-		}
-	}()
+// withEth0 calls do with n.mu held, and then waits for the link. what names the operation in errors.
+func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) error {
 	h := n.host(name)
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	err := h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
+		return errors.Join(do(in, eth0), n.waitForCarrier(h))
+	})
+	if err != nil {
+		return fmt.Errorf("%s eth0 of %s: %w", what, name, err)
+	}
+	return nil
+}
+
+// inside calls do with the host's eth0 and a netlink handle in its network namespace.
+func (h *host) inside(do func(*netlink.Handle, netlink.Link) error) error {
 	if h.init == nil {
 		return errors.New("the host is powered off")
 	}
@@ -257,11 +244,11 @@ func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link)
 		return err
 	}
 	defer in.Close()
-	link, err := in.LinkByName("eth0")
+	eth0, err := in.LinkByName("eth0")
 	if err != nil {
 		return err
 	}
-	return errors.Join(do(in, link), n.waitForCarrier(h))
+	return do(in, eth0)
 }
 
 // Drop randomly drops a share (0 to 1) of the packets to and from a host. It replaces any earlier share.
@@ -308,12 +295,8 @@ func (n *Net) syncRules() error {
 		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
 	})
 	drop := func(match ...[]expr.Any) {
-		rule := &nftables.Rule{Table: table, Chain: chain}
-		for _, m := range match {
-			rule.Exprs = append(rule.Exprs, m...)
-		}
-		rule.Exprs = append(rule.Exprs, &expr.Verdict{Kind: expr.VerdictDrop})
-		conn.AddRule(rule)
+		exprs := append(slices.Concat(match...), &expr.Verdict{Kind: expr.VerdictDrop})
+		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: exprs})
 	}
 	from := func(h *host) []expr.Any { return port(expr.MetaKeyIIFNAME, h) }
 	to := func(h *host) []expr.Any { return port(expr.MetaKeyOIFNAME, h) }
