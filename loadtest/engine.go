@@ -1,6 +1,7 @@
 package loadtest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime/pprof"
+	"strings"
 	"syscall"
 	"time"
 
@@ -146,10 +148,7 @@ type engine struct {
 // the data that the prober retains.
 func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 	j := e.job
-	period := j.Period
-	if period == 0 {
-		period = minPeriod
-	}
+	period := cmp.Or(j.Period, minPeriod)
 	return func(yield func(prober.Row) bool) {
 		address := j.Base
 		for i := range j.Targets {
@@ -188,8 +187,7 @@ func handler(kind string, port int32, i int) spec.Handler {
 	at := spec.PortRef{Number: port}
 	switch kind {
 	case KindHTTP, KindHTTPS:
-		scheme := map[string]string{KindHTTP: "HTTP", KindHTTPS: "HTTPS"}[kind]
-		return spec.Handler{HTTP: &spec.HTTPAction{Scheme: scheme, Port: at, Path: fmt.Sprintf("/ready/%d", i)}}
+		return spec.Handler{HTTP: &spec.HTTPAction{Scheme: strings.ToUpper(kind), Port: at, Path: fmt.Sprintf("/ready/%d", i)}}
 	case KindTCP:
 		return spec.Handler{TCP: &spec.TCPAction{Port: at}}
 	case KindGRPC:
@@ -348,12 +346,10 @@ func (w *sampler) sample(warmUp bool) error {
 
 // sleep waits for d. It returns false if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-ctx.Done():
 		return false
-	case <-t.C:
+	case <-time.After(d):
 		return true
 	}
 }

@@ -3,7 +3,6 @@ package loadtest
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -51,12 +50,6 @@ func (c *FailoverConfig) check() error {
 	if c.Pods == 0 {
 		c.Pods = c.Agents
 	}
-	within := func(name string, v, least, most int) error {
-		if v < least || v > most {
-			return fmt.Errorf("%s %d: must be %d to %d", name, v, least, most)
-		}
-		return nil
-	}
 	for i, k := range c.Kinds {
 		if !slices.Contains(LossKinds, k) || slices.Contains(c.Kinds[:i], k) {
 			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
@@ -71,8 +64,8 @@ func (c *FailoverConfig) check() error {
 	case len(c.Kinds) == 0:
 		c.Kinds = LossKinds
 	}
-	return errors.Join(within("agents", c.Agents, MinFailoverAgents, MaxFailoverAgents), within("pods", c.Pods, 1, MaxFailoverPods),
-		within("rounds", c.Rounds, 1, MaxFailoverRounds))
+	return errors.Join(checkRange("agents", c.Agents, MinFailoverAgents, MaxFailoverAgents), checkRange("pods", c.Pods, 1, MaxFailoverPods),
+		checkRange("rounds", c.Rounds, 1, MaxFailoverRounds))
 }
 
 // FailoverProgress describes the current step of a failover test.
@@ -139,12 +132,8 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 // collect reads messages from the cluster process until r has the given number of losses.
 func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
-		line, err := p.lines.ReadBytes('\n')
 		var s failoverMessage
-		if err == nil {
-			err = json.Unmarshal(line, &s)
-		}
-		if err != nil {
+		if err := p.receive(&s); err != nil {
 			return fmt.Errorf("read from the cluster: %w", err)
 		}
 		if s.Loss != nil {

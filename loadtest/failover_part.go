@@ -90,7 +90,7 @@ func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machin
 	}
 	defer cancel()
 	defer func() { err = errors.Join(err, discard(ctx, j.Dir)) }()
-	log := &lockedTail{}
+	log := &tailBuffer{}
 	m, err := machines(j.Dir, j.Agents, needsHosts(j.Kinds), log)
 	if err != nil {
 		return err
@@ -110,26 +110,8 @@ func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machin
 	if used, unknown := busy(); unknown == nil && used > overloadThreshold {
 		why = fmt.Sprintf("; CPU usage was %.0f%%, so this machine may be too small or too busy for %d agents", 100*used, j.Agents)
 	}
-	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, log.text())
-}
-
-// lockedTail is a tail for several writers.
-type lockedTail struct {
-	mu sync.Mutex
-	tailBuffer
-}
-
-func (t *lockedTail) Write(b []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.tailBuffer.Write(b)
-}
-
-// text is its last lines, so few that the process that hears of an error has room for them.
-func (t *lockedTail) text() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return string(t.last[max(0, len(t.last)-2048):])
+	tail := log.String() // shortened below, so that the whole error fits in the parent's tailBuffer
+	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, tail[max(0, len(tail)-2048):])
 }
 
 // watchedPod combines a pod's state in the API with its journal.

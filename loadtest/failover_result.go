@@ -97,10 +97,7 @@ func nearestRanks(values []float64) Quantiles {
 		return Quantiles{}
 	}
 	sorted := slices.Sorted(slices.Values(values))
-	at := func(q float64) *float64 {
-		v := sorted[max(int(math.Ceil(q*float64(len(sorted))))-1, 0)]
-		return &v
-	}
+	at := func(q float64) *float64 { return &sorted[int(math.Ceil(q*float64(len(sorted))))-1] }
 	return Quantiles{at(0.5), at(0.95), at(1)}
 }
 

@@ -69,22 +69,6 @@ type journalEntry struct {
 	at       time.Duration
 }
 
-func parseWritten(line []byte) (w journalEntry, err error) {
-	fields := bytes.Fields(line)
-	if len(fields) != 3 {
-		return w, fmt.Errorf("line %q: want an epoch, an instance and a time", line)
-	}
-	if w.epoch, err = strconv.ParseInt(string(fields[0]), 10, 64); err != nil {
-		return w, err
-	}
-	if w.instance, err = strconv.ParseUint(string(fields[1]), 10, 64); err != nil {
-		return w, err
-	}
-	at, err := strconv.ParseInt(string(fields[2]), 10, 64)
-	w.at = time.Duration(at)
-	return w, err
-}
-
 // overlapDetector uses a pod's journal entries to find instances that ran concurrently.
 type overlapDetector struct {
 	last        journalEntry
@@ -135,11 +119,11 @@ func (j *journal) read() error {
 		n, err := f.ReadAt(buf, j.offset)
 		end := bytes.LastIndexByte(buf[:n], '\n') + 1
 		for line := range bytes.Lines(buf[:end]) {
-			w, err := parseWritten(line)
-			if err != nil {
-				return fmt.Errorf("read %s: %w", j.path, err)
+			var e journalEntry
+			if _, err := fmt.Sscanln(string(line), &e.epoch, &e.instance, &e.at); err != nil {
+				return fmt.Errorf("read %s: line %q: %w", j.path, line, err)
 			}
-			j.add(w)
+			j.add(e)
 		}
 		j.offset += int64(end)
 		if errors.Is(err, io.EOF) {

@@ -1,7 +1,6 @@
 package loadtest
 
 import (
-	"bufio"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -142,35 +141,6 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	return errors.Join(g.Wait(), os.RemoveAll(dir))
 }
 
-// readJob decodes the first line of a child's input. It returns a context that is canceled when in is closed, and a channel with
-// further lines. The channel buffers one line, and drops new lines while it is full.
-func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
-	lines := bufio.NewReaderSize(in, 1<<16)
-	line, err := lines.ReadBytes('\n')
-	if err == nil {
-		err = json.Unmarshal(line, into)
-	}
-	if err != nil {
-		return nil, nil, nil, fmt.Errorf("read the job: %w", err)
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	more := make(chan []byte, 1)
-	go func() { // may run until the process exits, because a read of stdin can't be canceled
-		defer cancel()
-		for {
-			line, err := lines.ReadBytes('\n')
-			if err != nil {
-				return
-			}
-			select {
-			case more <- line:
-			default:
-			}
-		}
-	}()
-	return ctx, cancel, more, nil
-}
-
 // agentsGCPercent is GOGC for the simulated agents. It is high because, unlike real agents, they share CPUs with the coordinator.
 const agentsGCPercent = 400
 
@@ -269,9 +239,7 @@ func (f *fleet) run(ctx context.Context) error {
 		}
 		f.needsCleanup = true
 	}
-	if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents", f.job.Agents)}); err != nil {
-		return err
-	}
+	f.progress("joining %d agents", f.job.Agents)
 	if err := f.join(ctx); err != nil {
 		return err
 	}
@@ -286,12 +254,10 @@ func (f *fleet) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	f.watcher = &watcher{target: f.target, took: newHistogram(), recent: newHistogram()}
+	f.watcher = &watcher{target: f.target, sent: map[probeKey]sentChange{}, took: newHistogram(), recent: newHistogram()}
 	g.Go(func() error {
 		defer cancel()
-		if err := f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods", f.job.Agents*f.job.Pods)}); err != nil {
-			return err
-		}
+		f.progress("placing %d pods", f.job.Agents*f.job.Pods)
 		if err := f.place(ctx); err != nil {
 			return err
 		}
@@ -308,60 +274,60 @@ func (f *fleet) run(ctx context.Context) error {
 		}
 		g.Go(func() error { return f.toggleVerdicts(ctx) })
 		for i, a := range f.agents {
-			var skip *spec.ProbeID
-			if id, ok := f.changing[a]; ok {
-				skip = &id
-			}
 			g.Go(func() error {
-				a.feed(ctx, skip, f.job.Period, f.job.Seed+uint64(i), func(n int) { f.offered.Add(int64(n)) })
+				a.feed(ctx, f.changing[a], f.job.Period, f.job.Seed+uint64(i), func(n int) { f.offered.Add(int64(n)) })
 				return nil
 			})
 		}
-		release := func() {}
-		if f.job.Churn { // the fleet test requires a steady state without store writes
-			release = pauseGC()
-		}
-		if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
-			return err
-		}
-		for range f.job.Runs {
-			r, err := f.measure(ctx)
-			if err != nil {
-				return err
-			}
-			if err := f.send(fleetMessage{Run: r}); err != nil {
-				return err
-			}
-		}
-		release()
-		if f.job.Churn {
-			if err := f.churn(ctx); err != nil {
-				return err
-			}
-		}
-		if f.job.Restart {
-			return f.restart(ctx)
-		}
-		return nil
+		return f.runPhases(ctx)
 	})
 	return g.Wait()
+}
+
+// runPhases runs the warm-up, the steady-state runs, and the optional churn and restart phases.
+func (f *fleet) runPhases(ctx context.Context) error {
+	release := func() {}
+	if f.job.Churn { // the fleet test requires a steady state without store writes
+		release = pauseGC()
+	}
+	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
+		return err
+	}
+	for range f.job.Runs {
+		r, err := f.measure(ctx)
+		if err != nil {
+			return err
+		}
+		if err := f.send(fleetMessage{Run: r}); err != nil {
+			return err
+		}
+	}
+	release()
+	if f.job.Churn {
+		if err := f.churn(ctx); err != nil {
+			return err
+		}
+	}
+	if f.job.Restart {
+		return f.restart(ctx)
+	}
+	return nil
 }
 
 // dial connects to the coordinator as an admin.
 func (f *fleet) dial() (err error) {
 	if f.job.External != nil {
 		f.target = *f.job.External
-	} else {
-		conf, err := clientconfig.Load(f.job.Config)
-		if err != nil {
-			return err
-		}
-		if f.target, err = conf.Context(""); err != nil {
-			return err
-		}
+	} else if f.target, err = loadContext(f.job.Config); err != nil {
+		return err
 	}
 	f.conn, err = f.target.Dial()
 	return err
+}
+
+// progress reports the current step to the parent. It ignores write errors, because the parent's exit cancels the test anyway.
+func (f *fleet) progress(format string, args ...any) {
+	_ = f.send(fleetMessage{Activity: fmt.Sprintf(format, args...)})
 }
 
 // testNamespace is the namespace of the test's pods.
@@ -405,9 +371,7 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	defer conn.Close()
 	for i := from; i < to; i++ {
 		if i > 0 && i%100 == 0 {
-			if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents: %d done", f.job.Agents, i)}); err != nil {
-				return err
-			}
+			f.progress("joining %d agents: %d done", f.job.Agents, i)
 		}
 		node := f.nodeName(i)
 		key, err := identity.NewKey()
@@ -460,7 +424,7 @@ func (f *fleet) place(ctx context.Context) error {
 	go func() {
 		defer close(done)
 		for sleep(reporting, sampleInterval) {
-			_ = f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods: %d are assigned", all, f.assigned())})
+			f.progress("placing %d pods: %d are assigned", all, f.assigned())
 		}
 	}()
 	defer func() { stop(); <-done }()
@@ -480,18 +444,21 @@ func (f *fleet) place(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	limit := time.Now().Add(time.Minute + time.Duration(all)*20*time.Millisecond)
-	for {
-		held := f.assigned()
-		switch {
-		case held == all:
-			return nil
-		case time.Now().After(limit):
-			return fmt.Errorf("place the pods: %d of %d are assigned", held, all)
-		case !sleep(ctx, 100*time.Millisecond):
+	return f.waitAssigned(ctx, time.Minute+time.Duration(all)*20*time.Millisecond, 100*time.Millisecond)
+}
+
+// waitAssigned polls until all pods of the test are assigned to agents.
+func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duration) error {
+	all := f.job.Agents * f.job.Pods
+	for deadline := time.Now().Add(timeout); f.assigned() != all; {
+		if time.Now().After(deadline) {
+			return fmt.Errorf("place the pods: %d of %d are assigned after %v", f.assigned(), all, timeout)
+		}
+		if !sleep(ctx, interval) {
 			return ctx.Err()
 		}
 	}
+	return nil
 }
 
 func (f *fleet) createPod(ctx context.Context, i int) error {

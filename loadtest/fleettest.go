@@ -102,21 +102,17 @@ func (r *ingestRun) writes() float64 { return float64(r.Writes) / r.Seconds }
 func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 	r := &FleetResult{IngestResult: t.result(o), Failures: []string{}}
 	r.Test, r.CPUCores, r.Writes = "fleet", r.Busy, median(o.runs, (*ingestRun).writes)
-	if r.External == nil {
-		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
-	}
-	writes := spreadOf(o.runs, (*ingestRun).writes)
-	r.Spread["etcd_writes_per_second"] = &writes
+	r.Spread["etcd_writes_per_second"] = new(spreadOf(o.runs, (*ingestRun).writes))
 	fail := func(n int, what string) {
 		if n > 0 {
 			r.Failures = append(r.Failures, fmt.Sprintf("%d %s", n, what))
 		}
 	}
-	for i := range o.runs {
-		if r.External != nil {
-			break
+	if r.External == nil {
+		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
+		for i := range o.runs {
+			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 		}
-		fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 	}
 	if c := o.churned; c != nil {
 		r.Churn = &ChurnResult{
@@ -124,12 +120,10 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 			ChangeToWatcher: latencyOf([]ingestRun{c.Run}), RolloutPods: c.RolloutPods, Lost: c.Lost, MovedPods: c.MovedPods,
 		}
 		if c.RolloutPods > 0 {
-			in := msOf(c.RolloutTime)
-			r.Churn.RolloutTime = &in
+			r.Churn.RolloutTime = new(msOf(c.RolloutTime))
 		}
 		if c.Lost > 0 {
-			in := msOf(c.MoveTime)
-			r.Churn.MoveTime = &in
+			r.Churn.MoveTime = new(msOf(c.MoveTime))
 		}
 	}
 	if acks, s := o.restarted, o.observed; acks != nil {
@@ -140,8 +134,7 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 		r.LastAck = &r.Restart.LastAck
 		fail(acks.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
 		if right := s.Polled.CorrectAfter; right > 0 {
-			in := msOf(right)
-			r.Restart.CorrectAfter = &in
+			r.Restart.CorrectAfter = new(msOf(right))
 			if right > t.cfg.Period {
 				r.Failures = append(r.Failures, fmt.Sprintf("verdicts took %v to recover after the kill, longer than the period of %v", right.Round(time.Millisecond), t.cfg.Period))
 			}

@@ -65,7 +65,7 @@ func (u usage) cpuSince(before usage) time.Duration {
 }
 
 func processUsage(pid int) (u usage, err error) {
-	if u.CPU, err = processorTimeOf(pid); err != nil {
+	if u.CPU, err = processCPUTime(pid); err != nil {
 		return u, err
 	}
 	m, err := memoryOf(pid)
@@ -189,7 +189,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 func (f *fleet) taintNodes(ctx context.Context) error {
 	client := musterv1.NewNodeServiceClient(f.conn)
 	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
-	err := f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
+	return f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
 		for {
 			r, err := client.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
 			if err == nil {
@@ -211,7 +211,6 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 			}
 		}
 	})
-	return err
 }
 
 // forEachAgent calls do for every agent, with limited concurrency.
@@ -228,7 +227,7 @@ func (f *fleet) forEachAgent(ctx context.Context, do func(ctx context.Context, i
 func (f *fleet) cleanUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout(f.job.Agents*f.job.Pods))
 	defer cancel()
-	_ = f.send(fleetMessage{Activity: "removing pods and nodes"})
+	f.progress("removing pods and nodes")
 	err := f.deletePods(ctx)
 	var mu sync.Mutex
 	var left []error

@@ -3,7 +3,6 @@ package loadtest
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -158,21 +157,12 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	if err != nil {
 		return nil, err
 	}
-	within := func(name string, v, most int) error {
-		if v < 1 || v > most {
-			return fmt.Errorf("%s %d: must be 1 to %d", name, v, most)
-		}
-		return nil
-	}
-	between := func(name string, v, least, most time.Duration) error {
-		if v < least || v > most {
-			return fmt.Errorf("%s %v: must be %v to %v", name, v, least, most)
-		}
-		return nil
-	}
-	switch err := errors.Join(within("agents", cfg.Agents, maxAgents), within("pods", cfg.Pods, MaxAgentPods), within("probes", cfg.Probes, maxProbesPerPod),
-		within("runs", cfg.Runs, MaxRuns), between("period", cfg.Period, minPeriod, MaxPeriod), between("duration", cfg.Duration, time.Second, MaxDuration),
-		between("warm-up", cfg.Warmup, 0, MaxDuration), between("lease", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL)); {
+	err = errors.Join(
+		checkRange("agents", cfg.Agents, 1, maxAgents), checkRange("pods", cfg.Pods, 1, MaxAgentPods),
+		checkRange("probes", cfg.Probes, 1, maxProbesPerPod), checkRange("runs", cfg.Runs, 1, MaxRuns),
+		checkRange("period", cfg.Period, minPeriod, MaxPeriod), checkRange("duration", cfg.Duration, time.Second, MaxDuration),
+		checkRange("warm-up", cfg.Warmup, 0, MaxDuration), checkRange("lease", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL))
+	switch {
 	case err != nil:
 		return nil, err
 	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
@@ -270,18 +260,12 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 	var seen *observers // nil until the coordinator is killed
 	at := 0.0           // seconds since the first sample
 	for !done() {
-		line, err := agents.lines.ReadBytes('\n')
-		if errors.Is(err, io.EOF) {
-			if ctx.Err() != nil {
-				break
-			}
-			return o, fmt.Errorf("the agents exited early: %w", agents.exitError())
-		}
 		var s fleetMessage
-		if err == nil {
-			err = json.Unmarshal(line, &s)
-		}
-		switch {
+		switch err = agents.receive(&s); {
+		case errors.Is(err, io.EOF) && ctx.Err() != nil:
+			return o, nil
+		case errors.Is(err, io.EOF):
+			return o, fmt.Errorf("the agents exited early: %w", agents.exitError())
 		case err != nil:
 			return o, fmt.Errorf("read from the agents: %w", err)
 		case s.External != nil:
@@ -350,7 +334,7 @@ func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	if err := c.send(j); err != nil {
 		return nil, fmt.Errorf("start the coordinator: %w", errors.Join(err, c.stop()))
 	}
-	if _, err := c.receiveCounts(); err != nil {
+	if err := c.receive(&struct{}{}); err != nil {
 		return nil, fmt.Errorf("start the coordinator: %w", c.exitError())
 	}
 	return c, nil

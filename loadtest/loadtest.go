@@ -14,7 +14,7 @@ package loadtest
 import (
 	"cmp"
 	"context"
-	"encoding/json"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -80,19 +80,21 @@ type Config struct {
 	TempDir string
 }
 
+// checkRange returns an error that names the setting unless lo <= v <= hi.
+func checkRange[T int | time.Duration](name string, v, lo, hi T) error {
+	if v < lo || v > hi {
+		return fmt.Errorf("%s %v: must be %v to %v", name, v, lo, hi)
+	}
+	return nil
+}
+
 // check validates the configuration and fills in defaults.
 func (c *Config) check(engineCPUs int) error {
-	between := func(name string, v, least, most time.Duration) error {
-		if v < least || v > most {
-			return fmt.Errorf("%s %v: must be %v to %v", name, v, least, most)
-		}
-		return nil
-	}
 	if !slices.Contains(Kinds, c.Kind) {
 		return fmt.Errorf("kind %q: want %s", c.Kind, strings.Join(Kinds, ", "))
 	}
 	if c.Period != 0 {
-		if err := between("period", c.Period, minPeriod, MaxPeriod); err != nil {
+		if err := checkRange("period", c.Period, minPeriod, MaxPeriod); err != nil {
 			return fmt.Errorf("%w, or 0 for a closed loop", err)
 		}
 	}
@@ -111,11 +113,9 @@ func (c *Config) check(engineCPUs int) error {
 	if c.Warmup < 0 {
 		c.Warmup = 2*time.Second + c.Period
 	}
-	switch {
-	case c.Targets < 1 || c.Targets > MaxTargets:
-		return fmt.Errorf("targets %d: must be 1 to %d", c.Targets, MaxTargets)
-	case c.Runs < 1 || c.Runs > MaxRuns:
-		return fmt.Errorf("runs %d: must be 1 to %d", c.Runs, MaxRuns)
+	switch err := cmp.Or(checkRange("targets", c.Targets, 1, MaxTargets), checkRange("runs", c.Runs, 1, MaxRuns)); {
+	case err != nil:
+		return err
 	case c.Slow < 0 || c.Failing < 0 || c.Slow+c.Failing > 100:
 		return fmt.Errorf("slow %d and failing %d: must be percentages that add up to at most 100", c.Slow, c.Failing)
 	case c.Slow+c.Failing > 0 && (c.Kind != KindHTTP || c.Address.IsValid()):
@@ -132,16 +132,15 @@ func (c *Config) check(engineCPUs int) error {
 		return fmt.Errorf("address %v: fewer than %d addresses of 127.0.0.0/8 remain; use a lower address", c.Address.Addr(), c.Targets)
 	}
 	return errors.Join(
-		between("duration", c.Duration, minPeriod, MaxDuration), between("warm-up", c.Warmup, 0, MaxDuration), between("slow-by", c.SlowBy, 0, MaxDelay),
+		checkRange("duration", c.Duration, minPeriod, MaxDuration), checkRange("warm-up", c.Warmup, 0, MaxDuration), checkRange("slow-by", c.SlowBy, 0, MaxDelay),
 	)
 }
 
 // lastAddress returns the last of n consecutive IPv4 addresses that start at base.
 func lastAddress(base netip.Addr, n int) netip.Addr {
 	b := base.As4()
-	v := uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
-	v += uint32(n - 1)
-	return netip.AddrFrom4([4]byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)})
+	binary.BigEndian.PutUint32(b[:], binary.BigEndian.Uint32(b[:])+uint32(n-1))
+	return netip.AddrFrom4(b)
 }
 
 // baseAddress is the address of the first probe if the test starts the targets.
@@ -198,7 +197,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		Base: baseAddress, Slow: percentOf(cfg.Targets, cfg.Slow), Supervisor: cfg.Supervisor,
 	}
 	j.Failing = min(percentOf(cfg.Targets, cfg.Failing), cfg.Targets-j.Slow)
-	result := &Result{machine: thisMachine()}
+	result := &Result{Machine: thisMachine()}
 	var target *child
 	switch {
 	case cfg.Address.IsValid():
@@ -242,7 +241,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	if len(runs) == 0 {
 		return nil, cmp.Or(failed, ErrNoData)
 	}
-	result.machine.LoadAfter = loadAverage()
+	result.Machine.LoadAfter = loadAverage()
 	result.fill(t, runs, series, failed != nil || ctx.Err() != nil)
 	return result, failed
 }
@@ -270,15 +269,7 @@ func (t *Test) startTargets() (*child, map[string]int64, error) {
 		kinds = append(kinds, KindSlow, KindFailing)
 	}
 	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","), "--delay", t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
-	p, err := startChild(argv, t.otherCPUs)
-	if err != nil {
-		return nil, nil, err
-	}
-	ports, err := p.receiveCounts()
-	if err != nil {
-		return nil, nil, fmt.Errorf("start the targets: %w", p.exitError())
-	}
-	return p, ports, nil
+	return startTarget(argv, t.otherCPUs)
 }
 
 // connections returns the number of connections that the target process has accepted, or 0 if target is nil.
@@ -286,10 +277,7 @@ func connections(target *child) (n int64, err error) {
 	if target == nil {
 		return 0, nil
 	}
-	if _, err := target.stdin.Write([]byte("\n")); err != nil {
-		return 0, fmt.Errorf("ask the targets: %w", err)
-	}
-	counts, err := target.receiveCounts()
+	counts, err := target.queryCounts()
 	if err != nil {
 		return 0, fmt.Errorf("query the targets: %w", err)
 	}
@@ -318,21 +306,14 @@ func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) 
 		return nil, nil, fmt.Errorf("the engine exited early: %w", p.exitError())
 	}
 	for {
-		line, err := p.lines.ReadBytes('\n')
-		if errors.Is(err, io.EOF) {
-			if ctx.Err() != nil { // interrupted during setup
-				return &engineRun{}, samples, nil
-			}
-			return nil, nil, fmt.Errorf("the engine exited early: %w", p.exitError())
-		}
-		if err != nil {
-			return nil, nil, fmt.Errorf("read from the engine: %w", err)
-		}
 		var s engineMessage
-		if err := json.Unmarshal(line, &s); err != nil {
-			return nil, nil, fmt.Errorf("hear from the engine: %w", err)
-		}
-		switch {
+		switch err := p.receive(&s); {
+		case errors.Is(err, io.EOF) && ctx.Err() != nil: // interrupted during setup
+			return &engineRun{}, samples, nil
+		case errors.Is(err, io.EOF):
+			return nil, nil, fmt.Errorf("the engine exited early: %w", p.exitError())
+		case err != nil:
+			return nil, nil, fmt.Errorf("read from the engine: %w", err)
 		case s.Run != nil:
 			return s.Run, samples, nil
 		case s.Sample != nil:

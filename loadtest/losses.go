@@ -160,9 +160,7 @@ func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string
 			return fmt.Errorf("wait for %s: %s after %v", what, left, limit)
 		case time.Since(reported) >= sampleInterval:
 			reported = time.Now()
-			if err := f.send(fleetMessage{Activity: "waiting for " + what + ": " + left}); err != nil {
-				return err
-			}
+			f.progress("waiting for %s: %s", what, left)
 		case !sleep(ctx, 50*time.Millisecond):
 			return ctx.Err()
 		}

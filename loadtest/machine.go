@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"strconv"
 	"strings"
 	"time"
 
@@ -21,26 +20,32 @@ func selfCPUTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// processorTimeOf is what another process has used so far, to 10 ms.
-func processorTimeOf(pid int) (time.Duration, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+// processCPUTime returns the CPU time of a process, including exited threads, with nanosecond resolution.
+func processCPUTime(pid int) (time.Duration, error) {
+	const scheduled = 2 // the kernel's CPUCLOCK_SCHED, which counts user and system time
+	var t unix.Timespec
+	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
+		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
+	}
+	return time.Duration(t.Nano()), nil
+}
+
+// cpuBusyTime returns the non-idle time of a CPU since boot.
+func cpuBusyTime(cpu int) (time.Duration, error) {
+	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err
 	}
-	_, rest, _ := strings.Cut(string(b), ") ")
-	fields := strings.Fields(rest) // from the third on: utime and stime are the 14th and the 15th
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("/proc/%d/stat has %d fields", pid, len(fields)+2)
+	return parseBusyTime(string(b), cpu)
+}
+
+func parseBusyTime(stat string, cpu int) (time.Duration, error) {
+	_, fields, _ := strings.Cut(stat, fmt.Sprintf("\ncpu%d ", cpu))
+	var user, nice, system, idle, iowait, irq, softirq, steal int64
+	if _, err := fmt.Sscan(fields, &user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal); err != nil {
+		return 0, fmt.Errorf("read cpu%d in /proc/stat: %w", cpu, err)
 	}
-	var ticks int64
-	for _, f := range fields[11:13] {
-		n, err := strconv.ParseInt(f, 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("/proc/%d/stat: %w", pid, err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * time.Second / ticksPerSecond, nil
+	return time.Duration(user+nice+system+irq+softirq+steal) * (time.Second / ticksPerSecond), nil
 }
 
 // ticksPerSecond is the kernel's USER_HZ, which is 100 on every architecture that muster runs on.
@@ -60,16 +65,9 @@ func memoryOf(pid int) (procMemory, error) {
 	if err != nil {
 		return procMemory{}, err
 	}
-	kib := func(key string) int64 {
+	kib := func(key string) (n int64) {
 		_, rest, _ := bytes.Cut(b, []byte("\n"+key+":"))
-		fields := bytes.Fields(rest[:min(len(rest), 32)])
-		if len(fields) == 0 {
-			return 0
-		}
-		n, err := strconv.ParseInt(string(fields[0]), 10, 64)
-		if err != nil {
-			return 0
-		}
+		_, _ = fmt.Fscan(bytes.NewReader(rest), &n) // a zombie has no memory fields, which leaves 0
 		return n << 10
 	}
 	return procMemory{kib("VmRSS"), kib("RssAnon")}, nil
@@ -137,15 +135,8 @@ func trackUtilization() (busy func() (float64, error), err error) {
 }
 
 // loadAverage returns the one-minute load average, or 0 if it is unknown.
-func loadAverage() float64 {
-	b, err := os.ReadFile("/proc/loadavg")
-	if err != nil {
-		return 0
-	}
-	first, _, _ := strings.Cut(string(b), " ")
-	f, err := strconv.ParseFloat(first, 64)
-	if err != nil {
-		return 0
-	}
-	return f
+func loadAverage() (load float64) {
+	b, _ := os.ReadFile("/proc/loadavg")
+	_, _ = fmt.Sscan(string(b), &load)
+	return load
 }

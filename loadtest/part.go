@@ -2,8 +2,8 @@ package loadtest
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -102,23 +104,27 @@ func allowedCPUs() ([]int, error) {
 	return cpus, nil
 }
 
-// receiveCounts reads a line of numbers by name.
-func (p *child) receiveCounts() (counts map[string]int64, err error) {
-	line, err := p.lines.ReadBytes('\n')
-	if err == nil {
-		err = json.Unmarshal(line, &counts)
+// receive decodes the child's next line of output into v. It returns io.EOF after the child has exited.
+func (p *child) receive(v any) error { return readLine(p.lines, v) }
+
+func readLine(r *bufio.Reader, v any) error {
+	line, err := r.ReadBytes('\n')
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(line, v)
+}
+
+// queryCounts requests the current counters of a target or peer process.
+func (p *child) queryCounts() (counts map[string]int64, err error) {
+	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
+		err = p.receive(&counts)
 	}
 	return counts, err
 }
 
 // send writes v to the child as one line of JSON.
-func (p *child) send(v any) error {
-	line, err := json.Marshal(v)
-	if err == nil {
-		_, err = p.stdin.Write(append(line, '\n'))
-	}
-	return err
-}
+func (p *child) send(v any) error { return json.NewEncoder(p.stdin).Encode(v) }
 
 // closeStdin signals the child to exit, without waiting.
 func (p *child) closeStdin() { p.stdin.Close() }
@@ -130,7 +136,7 @@ func (p *child) stop() error {
 	defer kill.Stop()
 	_, _ = io.Copy(io.Discard, p.lines)
 	err := p.cmd.Wait()
-	if stderr := bytes.TrimSpace(p.stderr.last); err != nil && len(stderr) > 0 {
+	if stderr := strings.TrimSpace(p.stderr.String()); err != nil && stderr != "" {
 		return fmt.Errorf("%w: %s", err, stderr)
 	}
 	return err
@@ -139,10 +145,46 @@ func (p *child) stop() error {
 // exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
 func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
+// readJob decodes the first line of a child's input. It returns a context that is canceled when in is closed, and a channel with
+// further lines. The channel buffers one line, and drops new lines while it is full.
+func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
+	lines := bufio.NewReaderSize(in, 1<<16)
+	if err := readLine(lines, into); err != nil {
+		return nil, nil, nil, fmt.Errorf("read the job: %w", err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	more := make(chan []byte, 1)
+	go func() { // may run until the process exits, because a read of stdin can't be canceled
+		defer cancel()
+		for {
+			line, err := lines.ReadBytes('\n')
+			if err != nil {
+				return
+			}
+			select {
+			case more <- line:
+			default:
+			}
+		}
+	}()
+	return ctx, cancel, more, nil
+}
+
 // tailBuffer is a writer that keeps the last 4 KiB. It is safe for concurrent use.
-type tailBuffer struct{ last []byte }
+type tailBuffer struct {
+	mu   sync.Mutex
+	last []byte
+}
+
+func (t *tailBuffer) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return string(t.last)
+}
 
 func (t *tailBuffer) Write(b []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.last = append(t.last, b...)
 	t.last = t.last[max(0, len(t.last)-4096):]
 	return len(b), nil

@@ -1,10 +1,10 @@
 package loadtest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,8 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Names of the compared probers.
@@ -84,13 +82,11 @@ type PeersConfig struct {
 }
 
 func (c *PeersConfig) check() error {
-	switch {
-	case len(c.Loads) == 0:
+	if len(c.Loads) == 0 {
 		return errors.New("loads: want at least one")
-	case c.Rounds < 1 || c.Rounds > MaxRuns:
-		return fmt.Errorf("rounds %d: must be 1 to %d", c.Rounds, MaxRuns)
-	case c.Duration < time.Second || c.Duration > MaxPeriod:
-		return fmt.Errorf("duration %v: must be 1s to %v", c.Duration, MaxPeriod)
+	}
+	if err := cmp.Or(checkRange("rounds", c.Rounds, 1, MaxRuns), checkRange("duration", c.Duration, time.Second, MaxPeriod)); err != nil {
+		return err
 	}
 	for _, l := range c.Loads {
 		if err := l.check(); err != nil {
@@ -237,12 +233,12 @@ func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProg
 	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
 	targets, ports := map[string]*child{}, map[string]int{}
 	for _, of := range p.contenders {
-		target, counts, err := startTarget([]string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}, p.otherCPUs)
+		target, byKind, err := startTarget([]string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}, p.otherCPUs)
 		if err != nil {
 			return nil, err
 		}
 		defer func() { _ = target.stop() }()
-		targets[of.name], ports[of.name] = target, int(counts[l.Kind])
+		targets[of.name], ports[of.name] = target, int(byKind[l.Kind])
 	}
 	for round := range p.cfg.Rounds {
 		for i := range p.contenders {
@@ -264,8 +260,8 @@ func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	ports, err := target.receiveCounts()
-	if err != nil {
+	var ports map[string]int64
+	if err := target.receive(&ports); err != nil {
 		return nil, nil, fmt.Errorf("start the targets: %w", target.exitError())
 	}
 	return target, ports, nil
@@ -337,48 +333,6 @@ func (p *Peers) snapshot(target *child, pid int) (l proberSnapshot, err error) {
 	l.memory, err = memoryOf(pid)
 	return l, err
 }
-
-// processCPUTime returns the CPU time of a process, including exited threads, with nanosecond resolution.
-func processCPUTime(pid int) (time.Duration, error) {
-	const scheduled = 2 // the kernel's CPUCLOCK_SCHED, which counts user and system time
-	var t unix.Timespec
-	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
-		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
-	}
-	return time.Duration(t.Nano()), nil
-}
-
-// cpuBusyTime returns the non-idle time of a CPU since boot.
-func cpuBusyTime(cpu int) (time.Duration, error) {
-	b, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0, err
-	}
-	return parseBusyTime(string(b), cpu)
-}
-
-func parseBusyTime(stat string, cpu int) (time.Duration, error) {
-	name := fmt.Sprintf("cpu%d", cpu)
-	for line := range strings.Lines(stat) {
-		fields := strings.Fields(line)
-		if len(fields) < 9 || fields[0] != name {
-			continue
-		}
-		var ticks int64
-		for _, i := range []int{1, 2, 3, 6, 7, 8} { // user, nice, system, irq, softirq, steal; the 4th is idle, the 5th waits
-			n, err := strconv.ParseInt(fields[i], 10, 64)
-			if err != nil {
-				return 0, fmt.Errorf("/proc/stat: %w", err)
-			}
-			ticks += n
-		}
-		return time.Duration(ticks) * time.Second / ticksPerSecond, nil
-	}
-	return 0, fmt.Errorf("/proc/stat has no %s", name)
-}
-
-// peersBase is the first probe's address.
-var peersBase = netip.MustParseAddr("127.80.0.1")
 
 // warmUp returns the time that a prober needs to reach a steady rate. muster and the kubelet spread their probes over the first
 // period. The exporter's scraper is steady from the start.

@@ -2,7 +2,6 @@ package loadtest
 
 import (
 	"debug/buildinfo"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"os/exec"
@@ -45,19 +44,15 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 	}
 	err = engine.send(&engineJob{
 		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(Muster, l) - windowMargin, Duration: p.cfg.Duration + 2*windowMargin,
-		Seed: uint64(round + 1), Base: peersBase, Port: port,
+		Seed: uint64(round + 1), Base: baseAddress, Port: port,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("the engine exited early: %w", engine.exitError())
 	}
 	return &runningProber{engine, engine.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) {
 		for {
-			line, err := engine.lines.ReadBytes('\n')
-			if err != nil {
-				return 0, fmt.Errorf("hear from the engine: %w", err)
-			}
 			var s engineMessage
-			if err := json.Unmarshal(line, &s); err != nil {
+			if err := engine.receive(&s); err != nil {
 				return 0, fmt.Errorf("read from the engine: %w", err)
 			}
 			if s.Run != nil { // the engine has stopped probing
@@ -69,7 +64,7 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 }
 
 func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
-	kubelet, _, err := startPeer([]string{p.cfg.Kubelet}, []int{p.cpu}, &peerJob{l.Kind, l.Targets, l.Period, peersBase, port})
+	kubelet, _, err := startPeer([]string{p.cfg.Kubelet}, []int{p.cpu}, &peerJob{l.Kind, l.Targets, l.Period, baseAddress, port})
 	if err != nil {
 		return nil, err
 	}
@@ -77,11 +72,11 @@ func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
 }
 
 func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
-	scraper, counts, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{peerJob{l.Kind, l.Targets, l.Period, peersBase, port}, p.cfg.Blackbox, p.cpu})
+	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{peerJob{l.Kind, l.Targets, l.Period, baseAddress, port}, p.cfg.Blackbox, p.cpu})
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{scraper, int(counts["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) }}, nil
+	return &runningProber{scraper, int(response["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) }}, nil
 }
 
 // startPeer starts a child, sends it the job, and returns its first response, which signals that it is ready.
@@ -90,13 +85,11 @@ func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, er
 	if err != nil {
 		return nil, nil, err
 	}
-	if err = p.send(job); err == nil {
-		var counts map[string]int64
-		if counts, err = p.receiveCounts(); err == nil {
-			return p, counts, nil
-		}
+	var response map[string]int64
+	if p.send(job) != nil || p.receive(&response) != nil {
+		return nil, nil, fmt.Errorf("%s exited early: %w", argv[0], p.exitError())
 	}
-	return nil, nil, fmt.Errorf("%s exited early: %w", argv[0], p.exitError())
+	return p, response, nil
 }
 
 // queryPeer adds a peer's attempt counts to f and returns the target's connection count. It queries the target first, because the
@@ -106,10 +99,7 @@ func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := p.stdin.Write([]byte("\n")); err != nil {
-		return 0, fmt.Errorf("ask the prober: %w", err)
-	}
-	counts, err := p.receiveCounts()
+	counts, err := p.queryCounts()
 	if err != nil {
 		return 0, fmt.Errorf("query the prober: %w", err)
 	}

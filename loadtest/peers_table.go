@@ -28,8 +28,8 @@ func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 func formatRange(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
 	text, s := format(median(all, value)), spreadOf(all, value)
-	if least, most := format(s.Min), format(s.Max); least != most {
-		return fmt.Sprintf("%s (%s–%s)", text, least, most)
+	if lo, hi := format(s.Min), format(s.Max); lo != hi {
+		return fmt.Sprintf("%s (%s–%s)", text, lo, hi)
 	}
 	return text
 }
@@ -73,9 +73,8 @@ func (r *PeersResult) Markdown(command string) string {
 		}
 	}
 	all := r.figures()
-	others := func(f *PeerFigures) float64 { return f.others() }
-	used, most := median(all, others), spreadOf(all, others).Max
-	fmt.Fprintf(&b, "Other programs used %.0f%% of the prober's CPU in the median window, and at most %.0f%%.", used, most)
+	used, peak := median(all, (*PeerFigures).others), spreadOf(all, (*PeerFigures).others).Max
+	fmt.Fprintf(&b, "Other programs used %.0f%% of the prober's CPU in the median window, and at most %.0f%%.", used, peak)
 	if used >= busyThreshold {
 		b.WriteString("\n**These figures are from a busy machine**: CPU times are too high, rates are too low, and ratios are approximate.")
 	}
@@ -126,11 +125,11 @@ func (r *PeersResult) figures() (all []PeerFigures) {
 
 // failedPercent returns the percentage of attempts that the prober reported as failed.
 func failedPercent(runs []PeerFigures) float64 {
-	failed, counts := int64(0), int64(0)
+	failed, all := int64(0), int64(0)
 	for _, f := range runs {
-		failed, counts = failed+f.Failed, counts+f.Reported
+		failed, all = failed+f.Failed, all+f.Reported
 	}
-	return float64(failed) / float64(max(counts, 1)) * 100
+	return float64(failed) / float64(max(all, 1)) * 100
 }
 
 // notes returns the list below the table. It shows muster's lag, and any mismatch between the counts of a prober and its target.

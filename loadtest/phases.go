@@ -121,9 +121,7 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 // settle waits until the probe watch is synced and store writes have stopped, so that the runs don't include pod placement. After
 // settleTimeout it returns nil anyway.
 func (f *fleet) settle(ctx context.Context) error {
-	if err := f.send(fleetMessage{Activity: "waiting for a steady state"}); err != nil {
-		return err
-	}
+	f.progress("waiting for a steady state")
 	last, quiet := int64(0), time.Now()
 	for end := time.Now().Add(settleTimeout); time.Now().Before(end); {
 		revision, _, err := f.counters(ctx)
@@ -148,98 +146,34 @@ func (f *fleet) settle(ctx context.Context) error {
 
 // churn measures one run while it replaces pods and cuts connections. It then performs the rollout and the node loss.
 func (f *fleet) churn(ctx context.Context) error {
-	if err := f.send(fleetMessage{Activity: "churn"}); err != nil {
-		return err
-	}
+	f.progress("churn")
 	out := &churnStats{}
-	all := f.job.Agents * f.job.Pods
-	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	client := musterv1.NewPodServiceClient(f.conn)
 	during, cancel := context.WithCancel(ctx)
 	defer cancel()
 	failed := make(chan error, 1)
-	var replaced atomic.Int64
-	go func() {
-		failed <- func() error {
-			// Don't replace the pods whose verdicts are toggled.
-			kept := map[string]bool{}
-			for _, id := range f.changing {
-				kept[id.PodUID] = true
-			}
-			var left atomic.Int64 // number of remaining candidates, which are used from the highest index down
-			left.Store(int64(all - f.rolloutPods()))
-			next := time.Now()
-			for cut := 0; ; {
-				next = next.Add(time.Second)
-				if !sleep(during, time.Until(next)) {
-					return nil
-				}
-				var g errgroup.Group // finish each batch even after the run, so that every deleted pod is replaced
-				g.SetLimit(maxConcurrentReplaces)
-				for range min(int64(pods), left.Load()) {
-					fresh := all + out.Offered
-					out.Offered++
-					g.Go(func() error {
-						for old := left.Add(-1); old >= 0; old = left.Add(-1) {
-							ok, err := f.replace(ctx, client, int(old), fresh, kept)
-							if err != nil {
-								return err
-							}
-							if ok {
-								replaced.Add(1)
-								return nil
-							}
-						}
-						return nil
-					})
-				}
-				if err := g.Wait(); err != nil {
-					return err
-				}
-				if f.job.External != nil { // real agents can't reach a simulated node, so they would report it as lost
-					continue
-				}
-				for range cuts {
-					f.agents[cut%(len(f.agents)-f.nodesToLose())].cut() // skip nodes without a guard, which a cut would lose too early
-					cut++
-					out.Cuts++
-				}
-			}
-		}()
-	}()
+	go func() { failed <- f.generateChurn(ctx, during, out) }()
 	r, err := f.measure(ctx)
 	cancel()
-	changed := <-failed
-	out.Replaced = int(replaced.Load())
-	if changed != nil && ctx.Err() == nil {
-		return fmt.Errorf("replace pods: %w", changed)
+	if err := <-failed; err != nil && ctx.Err() == nil {
+		return fmt.Errorf("replace pods: %w", err)
 	}
 	if err != nil {
 		return err
 	}
 	out.Run = *r
 	ended := time.Now()
-	for f.assigned() != all {
-		if time.Since(ended) > settleTimeout {
-			return fmt.Errorf("place the pods again after churn: %d of %d are assigned", f.assigned(), all)
-		}
-		if !sleep(ctx, 20*time.Millisecond) {
-			return ctx.Err()
-		}
+	if err := f.waitAssigned(ctx, settleTimeout, 20*time.Millisecond); err != nil {
+		return fmt.Errorf("after churn: %w", err)
 	}
 	out.Settled = time.Since(ended)
 	if out.RolloutPods = f.rolloutPods(); out.RolloutPods > 0 {
-		if err := f.send(fleetMessage{Activity: fmt.Sprintf("rolling out %d pods", out.RolloutPods)}); err != nil {
-			return err
-		}
+		f.progress("rolling out %d pods", out.RolloutPods)
 		if out.RolloutTime, err = f.rollOut(ctx); err != nil {
 			return err
 		}
 	}
 	if out.Lost = f.nodesToLose(); out.Lost > 0 {
-		if err := f.send(fleetMessage{Activity: fmt.Sprintf("losing %d nodes", out.Lost)}); err != nil {
-			return err
-		}
+		f.progress("losing %d nodes", out.Lost)
 		if out.MovedPods, out.MoveTime, err = f.loseNodes(ctx); err != nil {
 			return err
 		}
@@ -247,8 +181,53 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
+// generateChurn replaces pods and cuts connections once per second until during is canceled, and counts both in out. Requests use
+// ctx, so that the last batch finishes and every deleted pod is replaced.
+func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
+	all := f.job.Agents * f.job.Pods
+	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
+	if f.job.External != nil { // real agents can't reach a simulated node, so they would report it as lost
+		cuts = 0
+	}
+	kept := map[string]bool{} // pods whose verdicts are toggled must not be replaced
+	for _, id := range f.changing {
+		kept[id.PodUID] = true
+	}
+	var left, replaced atomic.Int64 // left counts the remaining candidates, which are used from the highest index down
+	left.Store(int64(all - f.rolloutPods()))
+	for next := time.Now().Add(time.Second); sleep(during, time.Until(next)); next = next.Add(time.Second) {
+		var g errgroup.Group
+		g.SetLimit(maxConcurrentReplaces)
+		for range min(int64(pods), left.Load()) {
+			fresh := all + out.Offered
+			out.Offered++
+			g.Go(func() error {
+				for old := left.Add(-1); old >= 0; old = left.Add(-1) {
+					if ok, err := f.replace(ctx, int(old), fresh, kept); err != nil {
+						return err
+					} else if ok {
+						replaced.Add(1)
+						break
+					}
+				}
+				return nil
+			})
+		}
+		if err := g.Wait(); err != nil {
+			return err
+		}
+		out.Replaced = int(replaced.Load())
+		for range cuts {
+			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut() // a cut would make the nodes without a guard fail too early
+			out.Cuts++
+		}
+	}
+	return nil
+}
+
 // replace deletes the pod with index old and creates the one with index fresh. It returns false if the old pod's UID is in kept.
-func (f *fleet) replace(ctx context.Context, client musterv1.PodServiceClient, old, fresh int, kept map[string]bool) (bool, error) {
+func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
+	client := musterv1.NewPodServiceClient(f.conn)
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := client.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
 	if err != nil || kept[got.GetPod().GetMeta().GetUid()] {
@@ -263,9 +242,7 @@ func (f *fleet) replace(ctx context.Context, client musterv1.PodServiceClient, o
 
 // restart requests that the parent kill and restart the coordinator, and measures how quickly the agents' leases are acknowledged again.
 func (f *fleet) restart(ctx context.Context) error {
-	if err := f.send(fleetMessage{Activity: "killing the coordinator"}); err != nil {
-		return err
-	}
+	f.progress("killing the coordinator")
 	if err := f.stopChanges(ctx); err != nil {
 		return err
 	}

@@ -173,9 +173,7 @@ func (r *rawServer) read(fd int) {
 }
 
 func (r *rawServer) hangUp(fd int) {
-	if len(r.heads) > 0 {
-		delete(r.heads, fd)
-	}
+	delete(r.heads, fd)
 	unix.Close(fd)
 }
 

@@ -1,6 +1,7 @@
 package loadtest
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"sync"
@@ -65,14 +66,8 @@ func (r *recorder) nanos(t time.Time) int64 { return r.created.UnixNano() + int6
 
 // podUID returns a UUID that encodes the probe index i. The prober derives a probe's phase from the UID, so the seed changes the phases.
 func podUID(i int, seed uint64) string {
-	b := make([]byte, 0, 36)
-	b = append(b, hex8(uint32(i))...)
-	b = append(b, "-6d75-4573-8465-"...)
-	b = append(b, hex8(uint32(seed>>32) &^ 0xffff0000)[4:]...)
-	return string(append(b, hex8(uint32(seed))...))
+	return fmt.Sprintf("%08x-6d75-4573-8465-%012x", i, seed&(1<<48-1))
 }
-
-func hex8(v uint32) string { return strconv.FormatUint(1<<32|uint64(v), 16)[1:] }
 
 // probeIndex extracts the index from a result of podUID. It returns -1 if uid has another format.
 func probeIndex(uid string) int {
@@ -193,17 +188,17 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	if slots < 1 {
 		return 0
 	}
-	counts, asked := make([]int, slots), 0
+	counts, scheduled := make([]int, slots), 0
 	for _, s := range r.schedules {
 		if s.due != 0 {
 			counts[min(int(s.due%r.period/int64(slot)), slots-1)]++
-			asked++
+			scheduled++
 		}
 	}
-	if asked == 0 {
+	if scheduled == 0 {
 		return 0
 	}
-	return float64(slices.Max(counts)) * float64(slots) / float64(asked)
+	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
 // correctOmission corrects closed-loop latencies for coordinated omission. For each attempt that took longer than interval (in

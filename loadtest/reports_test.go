@@ -48,7 +48,7 @@ func aResultOf(period time.Duration) *Result {
 		series = append(series, samples)
 	}
 	t := &Test{cfg: Config{Kind: KindHTTP, Targets: 10_000, Period: period, Warmup: 12 * time.Second, Duration: 20 * time.Second, Runs: 2, Seed: 1}}
-	r := &Result{machine: aMachine()}
+	r := &Result{Machine: aMachine()}
 	r.fill(t, runs, series, false)
 	return r
 }

@@ -12,11 +12,10 @@ import (
 // and latency cover all runs. The JSON form always has the same keys, with null for figures that don't apply.
 type Result struct {
 	// Test is "probes".
-	Test    string `json:"test"`
-	Kind    string `json:"kind"`
-	Version string `json:"version"`
-	machine Machine
-	Machine *Machine `json:"machine"`
+	Test    string  `json:"test"`
+	Kind    string  `json:"kind"`
+	Version string  `json:"version"`
+	Machine Machine `json:"machine"`
 
 	// ProbesPerSecond is the rate of attempts that finished in the measurement window.
 	ProbesPerSecond float64 `json:"probes_per_second"`
@@ -122,7 +121,7 @@ func (r *engineRun) cpu() float64 { return r.perProbe(int64(r.CPU)) }
 func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted bool) {
 	cfg := &t.cfg
 	closed := cfg.Period == 0
-	r.Test, r.Kind, r.Version, r.Machine = "probes", cfg.Kind, version.Version, &r.machine
+	r.Test, r.Kind, r.Version = "probes", cfg.Kind, version.Version
 	r.ProbesPerSecond, r.CPU = median(runs, (*engineRun).rate), median(runs, (*engineRun).cpu)
 	r.RSS = median(runs, func(r *engineRun) int64 { return r.RSS })
 	r.Anon = median(runs, func(r *engineRun) int64 { return r.Anon })
@@ -134,19 +133,16 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // without lag, a low rate only means that few probes were due
 	}))
-	r.Cores, r.EngineCPUs, r.Slow, r.Failing, r.Seed, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), cfg.Slow, cfg.Failing, cfg.Seed, interrupted
-	r.Body = cfg.Body
+	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), interrupted
+	r.Slow, r.Failing, r.Body, r.Seed = cfg.Slow, cfg.Failing, cfg.Body, cfg.Seed
 	if cfg.Kind == KindExec {
-		commands := median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.CommandCPU)) })
-		r.CPUCommands = &commands
+		r.CPUCommands = new(median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.CommandCPU)) }))
 		if !slices.ContainsFunc(runs, func(r engineRun) bool { return r.PodCPU < 0 }) {
-			pods := median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.PodCPU)) })
-			r.CPUPods = &pods
+			r.CPUPods = new(median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.PodCPU)) }))
 		}
 	}
 	if runs[0].Connections >= 0 {
-		seen := median(runs, func(r *engineRun) float64 { return float64(r.Connections) / float64(max(r.TotalAttempts, 1)) })
-		r.ConnectionsPerAttempt = &seen
+		r.ConnectionsPerAttempt = new(median(runs, func(r *engineRun) float64 { return float64(r.Connections) / float64(max(r.TotalAttempts, 1)) }))
 	}
 	if !closed {
 		missed, spread := int64(0), median(runs, func(r *engineRun) float64 { return r.Spread })
@@ -177,8 +173,8 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 func medians(runs []engineRun, of func(*engineRun) quantiles) latencies {
 	p50 := median(runs, func(r *engineRun) float64 { return of(r).P50 })
 	p99 := median(runs, func(r *engineRun) float64 { return of(r).P99 })
-	most := spreadOf(runs, func(r *engineRun) float64 { return of(r).Max }).Max
-	return latencies{&p50, &p99, &most}
+	highest := spreadOf(runs, func(r *engineRun) float64 { return of(r).Max }).Max
+	return latencies{&p50, &p99, &highest}
 }
 
 func spreadOf[R any](runs []R, of func(*R) float64) Spread {

@@ -63,12 +63,8 @@ type scrapeJob struct {
 // when the thread that started it exits.
 func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	lines := bufio.NewReader(in)
-	line, err := lines.ReadBytes('\n')
-	if err != nil {
-		return fmt.Errorf("read the job: %w", err)
-	}
 	var j scrapeJob
-	if err := json.Unmarshal(line, &j); err != nil {
+	if err := readLine(lines, &j); err != nil {
 		return fmt.Errorf("read the job: %w", err)
 	}
 	e, err := startExporter(ctx, &j)
@@ -140,12 +136,12 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		}
 		select {
 		case <-e.ended:
-			return nil, fmt.Errorf("%s exited: %v: %s", j.Exporter, e.cmd.ProcessState, stderr.last)
+			return nil, fmt.Errorf("%s exited: %v: %s", j.Exporter, e.cmd.ProcessState, stderr)
 		default:
 		}
 		if time.Now().After(limit) || !sleep(ctx, 20*time.Millisecond) {
 			e.stop() // also waits for the rest of its stderr
-			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr.last)
+			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -100,9 +101,6 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 // setState changes a probe's state and reports it to the coordinator.
 func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.mu.Lock()
-	if a.changed == nil {
-		a.changed = map[spec.ProbeID]spec.ProbeState{}
-	}
 	a.changed[s.ID] = s
 	a.mu.Unlock()
 	a.results.SetState(s)
@@ -114,7 +112,11 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
-	a := &simulatedAgent{maxPods: int32(maxPods), pods: &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now()}, lease: &simulatedLease{sessions: time.Now().UnixMilli()}}
+	a := &simulatedAgent{
+		maxPods: int32(maxPods), changed: map[spec.ProbeID]spec.ProbeState{}, results: session.NewResults(),
+		pods:  &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now()},
+		lease: &simulatedLease{sessions: time.Now().UnixMilli()},
+	}
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50}, Runtimes: []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
@@ -123,7 +125,6 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 	if admitted {
 		a.capacity = a.maxPods
 	}
-	a.results = session.NewResults()
 	a.session = session.New(session.Config{
 		Node: node, Incarnation: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
@@ -149,7 +150,7 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 
 // feed generates one successful attempt per period for each probe except skip, until ctx is canceled. The attempts are evenly
 // spread, in an order that seed determines. It calls count with the size of each batch.
-func (a *simulatedAgent) feed(ctx context.Context, skip *spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
+func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
 	sleep(ctx, time.Duration(r.Int64N(int64(every)))) // stagger the agents
@@ -164,7 +165,7 @@ func (a *simulatedAgent) feed(ctx context.Context, skip *spec.ProbeID, period ti
 		}
 		if a.pods.changed(known) {
 			fresh, version := a.pods.probes()
-			ids, known = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return skip != nil && id == *skip }), version
+			ids, known = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return id == skip }), version
 			r.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 			start, done = time.Now(), 0
 		}
@@ -322,11 +323,7 @@ func (p *simulatedPods) All(context.Context) ([]spec.ReportedStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.unsent = nil
-	var all []spec.ReportedStatus
-	for _, s := range p.statuses {
-		all = append(all, s)
-	}
-	return all, true
+	return slices.Collect(maps.Values(p.statuses)), true
 }
 
 func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {

@@ -16,7 +16,6 @@ func (r *Result) Table() [][]string {
 		s := r.Spread[key]
 		return format(s.Min) + " to " + format(s.Max)
 	}
-	whole := func(v float64) string { return fmt.Sprintf("%.0f", v) }
 	tenth := func(v float64) string { return fmt.Sprintf("%.1f", v) }
 	mib := func(v float64) string { return fmt.Sprintf("%.1f MiB", v/(1<<20)) }
 	how := fmt.Sprintf("%d %s probes, period %gs", r.Targets, r.Kind, r.Period)
@@ -61,7 +60,7 @@ func (r *Result) Table() [][]string {
 	if r.Interrupted {
 		add("note", "ended early", "")
 	}
-	return append(rows, machineRows(r.Machine, r.Version)...)
+	return append(rows, machineRows(&r.Machine, r.Version)...)
 }
 
 // sharedCPUNote is shown if the measured process is pinned to all CPUs.

@@ -114,9 +114,6 @@ func (w *watcher) change(a *simulatedAgent, id spec.ProbeID, verdict spec.Result
 	}
 	now := time.Now()
 	w.mu.Lock()
-	if w.sent == nil {
-		w.sent = map[probeKey]sentChange{}
-	}
 	w.sent[probeKey{id.PodUID, kind}] = sentChange{v, now}
 	w.mu.Unlock()
 	a.setState(spec.ProbeState{ID: id, Verdict: verdict, Since: now, RunLength: 1})

@@ -83,14 +83,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		cfg.Loads = append(cfg.Loads, l)
 	}
-	var document []byte
 	if write != "" { // check the document before the long measurement
-		var err error
-		if document, err = os.ReadFile(write); err != nil {
+		if _, err := withTable(write, ""); err != nil {
 			return err
-		}
-		if _, err := loadtest.Insert(document, ""); err != nil {
-			return fmt.Errorf("%s: %w", write, err)
 		}
 	}
 	program, err := os.Executable()
@@ -112,11 +107,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	table := result.Markdown(command(args))
 	if write != "" {
-		if document, err = os.ReadFile(write); err != nil { // it may have changed meanwhile
+		document, err := withTable(write, table)
+		if err != nil {
 			return err
-		}
-		if document, err = loadtest.Insert(document, table); err != nil {
-			return fmt.Errorf("%s: %w", write, err)
 		}
 		if err := os.WriteFile(write, document, 0o644); err != nil { //nolint:gosec // documentation is world-readable
 			return err
@@ -124,6 +117,18 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	_, err = io.WriteString(stdout, table)
 	return err
+}
+
+// withTable reads a document and returns it with the table inserted.
+func withTable(path, table string) ([]byte, error) {
+	document, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	if document, err = loadtest.Insert(document, table); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return document, nil
 }
 
 // command returns the make command that repeats a run with these arguments.
