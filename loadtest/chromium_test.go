@@ -96,9 +96,12 @@ func open(t *testing.T, page string) *renderedPage {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), browserTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, program, "--headless", "--no-sandbox", "--no-zygote", "--disable-gpu", "--disable-dev-shm-usage", "--disable-breakpad",
-		"--disable-extensions", "--disable-background-networking", "--no-first-run", "--hide-scrollbars", "--force-device-scale-factor=1", "--force-color-profile=srgb",
-		"--enable-logging=stderr", "--user-data-dir="+filepath.Join(dir, "profile"), fmt.Sprintf("--window-size=%d,%d", windowWidth, windowHeight),
+	cmd := exec.CommandContext(ctx, program, "--headless", "--no-sandbox", "--no-zygote",
+		"--disable-gpu", "--disable-dev-shm-usage", "--disable-breakpad",
+		"--disable-extensions", "--disable-background-networking", "--no-first-run", "--hide-scrollbars",
+		"--force-device-scale-factor=1", "--force-color-profile=srgb",
+		"--enable-logging=stderr", "--user-data-dir="+filepath.Join(dir, "profile"),
+		fmt.Sprintf("--window-size=%d,%d", windowWidth, windowHeight),
 		"--virtual-time-budget=2000", "--screenshot="+shot, "--dump-dom", "file://"+file)
 	cmd.Env = append(os.Environ(), "HOME="+dir, "TMPDIR="+dir, "XDG_CONFIG_HOME="+dir, "XDG_CACHE_HOME="+dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -175,7 +178,8 @@ func (o *renderedPage) check(plots []string, meters int) error {
 			continue
 		}
 		// Axes and labels are grey. A data line colours at least one pixel in each column that it crosses.
-		if ink := o.ink(p.Canvases[0].rectangle()); ink.outside || ink.coloured < int(p.Canvases[0].Width)/2 || ink.share < 0.005 || ink.colours < 16 {
+		if ink := o.ink(p.Canvases[0].rectangle()); ink.outside || ink.coloured < int(p.Canvases[0].Width)/2 ||
+			ink.share < 0.005 || ink.colours < 16 {
 			add("%s is nearly blank: %+v", p.ID, ink)
 		}
 	}
@@ -264,8 +268,10 @@ func TestBrowserCheckDetectsBrokenReports(t *testing.T) {
 		old, new string
 		want     []string
 	}{
-		"a script that throws": {aResult(), `plot("lag"`, `throw new Error("no luck"); plot("lag"`, []string{"console: Uncaught Error: no luck", "lag has 0 plots"}},
-		"plots without data":   {empty, "", "", []string{"curve is nearly blank", "memory is nearly blank"}},
+		"a script that throws": {
+			aResult(), `plot("lag"`, `throw new Error("no luck"); plot("lag"`, []string{"console: Uncaught Error: no luck", "lag has 0 plots"},
+		},
+		"plots without data": {empty, "", "", []string{"curve is nearly blank", "memory is nearly blank"}},
 		"hidden plots, external image, wide table": {
 			aResult(), "</head>", `<style>canvas { visibility: hidden } table { width: 2000px }</style></head><img src="https://127.0.0.1:1/x.png">`,
 			[]string{"rate is nearly blank", "x.png", "pixels wide"},

@@ -130,7 +130,9 @@ func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	enc := json.NewEncoder(out)
 	attempter := probe.New(exec)
-	e := &engine{job: &j, pods: pods, attempt: attempter.Attempt, begin: attempter.Begin, send: func(s engineMessage) error { return enc.Encode(s) }}
+	e := &engine{
+		job: &j, pods: pods, attempt: attempter.Attempt, begin: attempter.Begin, send: func(s engineMessage) error { return enc.Encode(s) },
+	}
 	return e.run(ctx)
 }
 
@@ -166,7 +168,8 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 				Probe: &spec.Probe{
 					Handler: handler(j.Kind, port, i), Period: period, Timeout: probeTimeout, SuccessThreshold: 1, FailureThreshold: 3,
 				},
-				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"), StartedAt: now, Running: true, Started: true,
+				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
+				StartedAt: now, Running: true, Started: true,
 				// Adopted probes are spread over the period immediately. Probes of new pods would take ten periods to spread.
 				Adopted: true,
 			}

@@ -129,7 +129,9 @@ func TestCanceledEngineSendsPartialResult(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5500*time.Millisecond)
 		defer cancel()
 		e := &engine{
-			job: &engineJob{Kind: KindTCP, Targets: 10, Period: time.Second, Warmup: 2 * time.Second, Duration: time.Hour, Base: baseAddress, Port: 80},
+			job: &engineJob{
+				Kind: KindTCP, Targets: 10, Period: time.Second, Warmup: 2 * time.Second, Duration: time.Hour, Base: baseAddress, Port: 80,
+			},
 			send: func(s engineMessage) error {
 				if s.Run != nil {
 					r = s.Run

@@ -69,11 +69,13 @@ func startPods(ctx context.Context, j *engineJob) (*execPods, error) {
 		g.Go(func() error {
 			ref := container.PodRef{UID: podUID(i, j.Seed), Epoch: 1}
 			name := fmt.Sprintf("pod-%d", i)
-			if _, err := r.EnsurePod(ctx, container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}); err != nil {
+			if _, err := r.EnsurePod(ctx,
+				container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}); err != nil {
 				return fmt.Errorf("start pod %s: %w", name, err)
 			}
 			c, err := r.StartContainer(ctx, ref, container.ContainerConfig{
-				Name: "main", Argv: []string{"sleep", "1000000"}, Env: []string{"PATH=" + os.Getenv("PATH")}, WorkingDir: "/", UID: containerUID, GID: containerUID,
+				Name: "main", Argv: []string{"sleep", "1000000"}, Env: []string{"PATH=" + os.Getenv("PATH")},
+				WorkingDir: "/", UID: containerUID, GID: containerUID,
 			})
 			if err != nil {
 				return fmt.Errorf("start pod %s: %w", name, err)

@@ -104,7 +104,10 @@ func newMetricsClient(target *clientconfig.Context, addresses map[string]string)
 	if err != nil {
 		return nil, err
 	}
-	return &metricsClient{&http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{TLSClientConfig: conf}}, "https://" + net.JoinHostPort(host, port) + "/metrics"}, nil
+	return &metricsClient{
+		&http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{TLSClientConfig: conf}},
+		"https://" + net.JoinHostPort(host, port) + "/metrics",
+	}, nil
 }
 
 func (s *metricsClient) usage(ctx context.Context) (usage, error) {
@@ -174,12 +177,15 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 			break
 		}
 	}
-	pods, err := musterv1.NewPodServiceClient(f.conn).ListPods(ctx, &musterv1.ListPodsRequest{PageSize: 1, Filter: &musterv1.PodFilter{Namespace: testNamespace}})
+	pods, err := musterv1.NewPodServiceClient(f.conn).ListPods(ctx, &musterv1.ListPodsRequest{
+		PageSize: 1, Filter: &musterv1.PodFilter{Namespace: testNamespace},
+	})
 	switch {
 	case err != nil:
 		return fmt.Errorf("list pods: %w", err)
 	case len(pods.GetPods()) > 0:
-		return fmt.Errorf("pod %s/%s already exists: the test needs this namespace to be empty", testNamespace, pods.GetPods()[0].GetMeta().GetName())
+		return fmt.Errorf("pod %s/%s already exists: the test needs this namespace to be empty",
+			testNamespace, pods.GetPods()[0].GetMeta().GetName())
 	}
 	return f.send(fleetMessage{External: met})
 }
@@ -247,7 +253,8 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		err = errors.Join(err, fmt.Errorf("%d nodes are left: %w", len(left), left[0]))
 	}
 	for _, id := range f.tokens {
-		if _, revoked := musterv1.NewClusterServiceClient(f.conn).RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: id}); revoked != nil && status.Code(revoked) != codes.NotFound {
+		if _, revoked := musterv1.NewClusterServiceClient(f.conn).RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: id}); revoked != nil &&
+			status.Code(revoked) != codes.NotFound {
 			err = errors.Join(err, fmt.Errorf("revoke token %s: %w", id, revoked))
 		}
 	}
@@ -261,7 +268,9 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 func (f *fleet) deletePods(ctx context.Context) error {
 	client := musterv1.NewPodServiceClient(f.conn)
 	for {
-		r, err := client.ListPods(ctx, &musterv1.ListPodsRequest{PageSize: 5000, Filter: &musterv1.PodFilter{Namespace: testNamespace, LabelSelector: simulatedLabel + "=" + f.label}})
+		r, err := client.ListPods(ctx, &musterv1.ListPodsRequest{
+			PageSize: 5000, Filter: &musterv1.PodFilter{Namespace: testNamespace, LabelSelector: simulatedLabel + "=" + f.label},
+		})
 		if err != nil {
 			return fmt.Errorf("list pods: %w", err)
 		}
@@ -276,7 +285,9 @@ func (f *fleet) deletePods(ctx context.Context) error {
 				continue
 			}
 			g.Go(func() error {
-				_, err := client.DeletePod(each, &musterv1.DeletePodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Grace: durationpb.New(0)})
+				_, err := client.DeletePod(each, &musterv1.DeletePodRequest{
+					Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Grace: durationpb.New(0),
+				})
 				if err != nil && !slices.Contains([]codes.Code{codes.NotFound, codes.Aborted}, status.Code(err)) {
 					return fmt.Errorf("delete pod %s: %w", m.GetName(), err)
 				}
@@ -294,7 +305,9 @@ func (f *fleet) deletePods(ctx context.Context) error {
 
 // deleteRemainingNodes deletes all nodes that have this test's label.
 func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
-	r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000})
+	r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{
+		LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000,
+	})
 	if err != nil {
 		return []error{fmt.Errorf("list nodes: %w", err)}
 	}

@@ -52,7 +52,11 @@ func startExternal(t *testing.T) *externalFixture {
 	}
 	t.Cleanup(func() { conn.Close() })
 	s.pods, s.nodes, s.tokens = musterv1.NewPodServiceClient(conn), musterv1.NewNodeServiceClient(conn), musterv1.NewClusterServiceClient(conn)
-	other := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "other"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "main", Command: []string{"true"}}}}}
+	other := &spec.Pod{
+		Meta: spec.Meta{Namespace: "default", Name: "other"}, Spec: spec.PodSpec{
+			Containers: []spec.Container{{Name: "main", Command: []string{"true"}}},
+		},
+	}
 	if _, err := s.pods.CreatePod(t.Context(), &musterv1.CreatePodRequest{Pod: wire.PodToProto(other)}); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +95,8 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 		if err != nil || got.GetPod().GetNode() != "" {
 			t.Errorf("the unrelated pod is on %q, %v", got.GetPod().GetNode(), err)
 		}
-		if _, err := ingest(t.Context(), cfg, func(IngestProgress) {}); err == nil || !strings.HasPrefix(err.Error(), "node loadtest-0 already exists") {
+		if _, err := ingest(t.Context(), cfg, func(IngestProgress) {}); err == nil ||
+			!strings.HasPrefix(err.Error(), "node loadtest-0 already exists") {
 			t.Errorf("a second, concurrent test: %v", err)
 		}
 	})
@@ -101,7 +106,8 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 	for _, row := range r.Table() {
 		t.Log(strings.Join(row, " | "))
 	}
-	if !looked || r.ResultsPerSecond < 100 || r.CPU == nil || *r.CPU <= 0 || r.RSS == nil || *r.RSS < 1<<20 || r.Anon != nil || r.ChangeToWatcher == nil {
+	if !looked || r.ResultsPerSecond < 100 || r.CPU == nil || *r.CPU <= 0 || r.RSS == nil ||
+		*r.RSS < 1<<20 || r.Anon != nil || r.ChangeToWatcher == nil {
 		t.Errorf("%+v", r)
 	}
 	if r.External == nil || r.External.Server != s.target.Server || r.External.Version == "" || r.External.Unmeasured != "" {
@@ -136,7 +142,8 @@ func TestFleetDoesNotRestartExternalCoordinator(t *testing.T) {
 	cfg := ingestConfig()
 	cfg.External, cfg.TempDir = &s.target, t.TempDir()
 	r := measureFleet(t, cfg)
-	if r.Restart != nil || r.LastAck != nil || r.Churn == nil || r.Churn.Replaced < 1 || r.Churn.Cuts != 0 || r.CPUCores == nil || len(r.Failures) != 0 {
+	if r.Restart != nil || r.LastAck != nil || r.Churn == nil || r.Churn.Replaced < 1 ||
+		r.Churn.Cuts != 0 || r.CPUCores == nil || len(r.Failures) != 0 {
 		t.Errorf("%+v", r)
 	}
 	if text := tableText(r.Table()); !strings.Contains(text, "rollout, node loss and restart, because the coordinator is external") {

@@ -109,7 +109,8 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 		return nil, fmt.Errorf("start the cluster: %w", p.exitError())
 	}
 	result = &FailoverResult{
-		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods, Rounds: cfg.Rounds, Lease: failoverLease.Seconds(), Seed: cfg.Seed,
+		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods,
+		Rounds: cfg.Rounds, Lease: failoverLease.Seconds(), Seed: cfg.Seed,
 		Hosts: needsHosts(cfg.Kinds),
 	}
 	all := cfg.Rounds * len(cfg.Kinds)

@@ -79,7 +79,10 @@ func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 
 // RunFailoverCluster implements the child process that runs the cluster and injects faults. When the test is complete or in is
 // closed, it stops the cluster and removes its directory.
-func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error), discard func(context.Context, string) error) (err error) {
+func RunFailoverCluster(
+	ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error),
+	discard func(context.Context, string) error,
+) (err error) {
 	pipe := make(chan os.Signal, 1)
 	// Survive SIGPIPE, to remove the cluster even if the parent has exited. Child processes would inherit signal.Ignore.
 	signal.Notify(pipe, syscall.SIGPIPE)
@@ -97,7 +100,10 @@ func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machin
 	}
 	defer func() { err = errors.Join(err, m.Stop(ctx)) }()
 	enc := json.NewEncoder(out)
-	f := &failover{job: &j, machines: m, send: func(s failoverMessage) error { return enc.Encode(s) }, pods: map[string]*watchedPod{}, nodes: map[string]*musterv1.Node{}}
+	f := &failover{
+		job: &j, machines: m, send: func(s failoverMessage) error { return enc.Encode(s) },
+		pods: map[string]*watchedPod{}, nodes: map[string]*musterv1.Node{},
+	}
 	busy, err := trackUtilization()
 	if err != nil {
 		return err
@@ -223,10 +229,12 @@ func (f *failover) podSpec() spec.PodSpec {
 // createPods increases the number of pods in each failover class from first to n.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
-	_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
-		Meta: spec.Meta{Namespace: "default", Name: "fast"},
-		Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // at most MaxFailoverPods
-	})})
+	_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx,
+		&musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
+			Meta: spec.Meta{Namespace: "default", Name: "fast"},
+			Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels},
+				Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // at most MaxFailoverPods
+		})})
 	if err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
@@ -487,7 +495,9 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	loss.Detected = since(f.detectedAt)
 	f.lost = ""
 	for _, m := range moves {
-		loss.Moves = append(loss.Moves, Move{Pod: m.name, Class: m.class, To: m.node, Bound: since(m.bound), Started: since(m.started), Ready: since(m.readyAt)})
+		loss.Moves = append(loss.Moves, Move{
+			Pod: m.name, Class: m.class, To: m.node, Bound: since(m.bound), Started: since(m.started), Ready: since(m.readyAt),
+		})
 	}
 	f.mu.Unlock()
 	if err := undo(node); err != nil {

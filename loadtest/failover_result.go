@@ -128,7 +128,9 @@ func (r *FailoverResult) summarize(kinds []string) {
 					shown = append(shown, l.Detected)
 				}
 			}
-			r.Figures = append(r.Figures, FailoverFigure{kind, class, len(ready), nearestRanks(shown), nearestRanks(bound), nearestRanks(started), nearestRanks(ready)})
+			r.Figures = append(r.Figures, FailoverFigure{
+				kind, class, len(ready), nearestRanks(shown), nearestRanks(bound), nearestRanks(started), nearestRanks(ready),
+			})
 		}
 	}
 }
@@ -156,7 +158,8 @@ func (r *FailoverResult) Notes() string {
 	if r.Hosts {
 		where = "on separate hosts"
 	}
-	fmt.Fprintf(&b, "times are since the fault; %d agents %s, %d pods per class, %d rounds per fault, lease %gs, seed %d\n", r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
+	fmt.Fprintf(&b, "times are since the fault; %d agents %s, %d pods per class, %d rounds per fault, lease %gs, seed %d\n",
+		r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
 	fmt.Fprintf(&b, "concurrent instances: %d of fenced pods (must be 0), %d of fast pods (allowed)\n", r.Doubled, r.Overlapped)
 	busy := 0
 	for _, l := range r.Losses {

@@ -164,7 +164,8 @@ func TestFiguresAreGroupedByFaultAndClass(t *testing.T) {
 		got = append(got, row{f.Kind, f.Class, f.Moves, value(f.Detected.Max), value(f.Bound.P50), value(f.Ready.Max)})
 	}
 	want := []row{
-		{LossKill, ClassFast, 3, 200, 5, 11}, {LossKill, ClassFenced, 1, 100, 50, 70}, {LossHang, ClassFast, 0, -1, -1, -1}, {LossHang, ClassFenced, 1, 300, 400, 600},
+		{LossKill, ClassFast, 3, 200, 5, 11}, {LossKill, ClassFenced, 1, 100, 50, 70},
+		{LossHang, ClassFast, 0, -1, -1, -1}, {LossHang, ClassFenced, 1, 300, 400, 600},
 	}
 	if !slices.Equal(got, want) || r.Doubled != 1 || r.Overlapped != 1 {
 		t.Errorf("got %v, doubled %d, overlapped %d, want %v, 1 and 1", got, r.Doubled, r.Overlapped, want)

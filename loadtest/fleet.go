@@ -382,7 +382,9 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 		if err != nil {
 			return err
 		}
-		resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr})
+		resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, &agentv1.JoinRequest{
+			TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr,
+		})
 		if err != nil {
 			return fmt.Errorf("join as %s: %w", node, err)
 		}
@@ -403,7 +405,9 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 func (f *fleet) pod(i int) *spec.Pod {
 	c := spec.Container{Name: "main", Command: []string{"sleep", "1000000"}}
 	for n, at := range []**spec.Probe{&c.Readiness, &c.Liveness, &c.Startup}[:f.job.Probes] {
-		*at = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: int32(80 + n)}}}, Period: f.job.Period, Timeout: probeTimeout}
+		*at = &spec.Probe{
+			Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: int32(80 + n)}}}, Period: f.job.Period, Timeout: probeTimeout,
+		}
 	}
 	p := &spec.Pod{
 		Meta: spec.Meta{Namespace: testNamespace, Name: fmt.Sprintf("pod-%d", i), Labels: map[string]string{simulatedLabel: f.label}},
@@ -509,7 +513,9 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 			return peak, err
 		}
 		peak.RSS, peak.Anon = max(peak.RSS, u.RSS), max(peak.Anon, u.Anon)
-		s := &IngestSample{Offered: float64(n - offered), Seconds: now.Sub(at).Seconds(), CPU: u.cpuSince(before).Seconds(), RSS: u.RSS, WarmUp: warmUp}
+		s := &IngestSample{
+			Offered: float64(n - offered), Seconds: now.Sub(at).Seconds(), CPU: u.cpuSince(before).Seconds(), RSS: u.RSS, WarmUp: warmUp,
+		}
 		f.watcher.sample(s)
 		if err := f.send(fleetMessage{Sample: s}); err != nil {
 			return peak, err

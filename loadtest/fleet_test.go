@@ -14,7 +14,8 @@ import (
 )
 
 func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
-	const unknown, failure, success = musterv1.ProbeResult_PROBE_RESULT_UNKNOWN, musterv1.ProbeResult_PROBE_RESULT_FAILURE, musterv1.ProbeResult_PROBE_RESULT_SUCCESS
+	const unknown, failure, success = musterv1.ProbeResult_PROBE_RESULT_UNKNOWN,
+		musterv1.ProbeResult_PROBE_RESULT_FAILURE, musterv1.ProbeResult_PROBE_RESULT_SUCCESS
 	for name, c := range map[string]struct {
 		saw                         []musterv1.ProbeResult
 		each                        time.Duration
@@ -100,11 +101,17 @@ func TestPollResultCountsWrongVerdicts(t *testing.T) {
 		answers []map[string]int32
 		want    pollResult
 	}{
-		"correct immediately":    {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
-		"unknown at first":       {[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, pollResult{CorrectAfter: 3 * time.Second}},
-		"missing at first":       {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
-		"failure at first":       {[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second, Wrong: 2}},
-		"unknown again":          {[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, pollResult{CorrectAfter: time.Second, Wrong: 4}},
+		"correct immediately": {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
+		"unknown at first": {
+			[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, pollResult{CorrectAfter: 3 * time.Second},
+		},
+		"missing at first": {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
+		"failure at first": {
+			[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second, Wrong: 2},
+		},
+		"unknown again": {
+			[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, pollResult{CorrectAfter: time.Second, Wrong: 4},
+		},
 		"gone again, never back": {[]map[string]int32{{"success": 9}, {"success": 6}}, pollResult{CorrectAfter: time.Second, Wrong: 3}},
 		"never":                  {[]map[string]int32{{"success": 8}}, pollResult{}},
 	} {
@@ -174,7 +181,8 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 		if c := r.Churn; c == nil || c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 || c.Writes <= 0 {
 			return fmt.Sprintf("churn: %+v", c)
 		}
-		if c := r.Churn; c.RolloutPods != 6 || c.RolloutTime == nil || *c.RolloutTime <= 0 || c.Lost != 1 || c.MovedPods < 1 || c.MoveTime == nil || *c.MoveTime < 500 {
+		if c := r.Churn; c.RolloutPods != 6 || c.RolloutTime == nil || *c.RolloutTime <= 0 || c.Lost != 1 ||
+			c.MovedPods < 1 || c.MoveTime == nil || *c.MoveTime < 500 {
 			return fmt.Sprintf("rollout and losses: %+v", c)
 		}
 		s := r.Restart

@@ -116,7 +116,8 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 	}
 	if c := o.churned; c != nil {
 		r.Churn = &ChurnResult{
-			Offered: c.Offered, Replaced: c.Replaced, Cuts: c.Cuts, Settled: msOf(c.Settled), Writes: c.Run.writes(), CPUCores: c.Run.busy(), RSS: c.Run.rss(),
+			Offered: c.Offered, Replaced: c.Replaced, Cuts: c.Cuts, Settled: msOf(c.Settled),
+			Writes: c.Run.writes(), CPUCores: c.Run.busy(), RSS: c.Run.rss(),
 			ChangeToWatcher: latencyOf([]ingestRun{c.Run}), RolloutPods: c.RolloutPods, Lost: c.Lost, MovedPods: c.MovedPods,
 		}
 		if c.RolloutPods > 0 {
@@ -129,14 +130,16 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 	if acks, s := o.restarted, o.observed; acks != nil {
 		s.Flips = max(s.Flips, s.Polled.Wrong)
 		r.Restart = &RestartResult{
-			msOf(s.ServingAfter), msOf(acks.LastAck), nil, msOf(s.LastVerdict), acks.LateAcks, s.LateVerdicts, s.Missing, s.Flips, s.NodeFlips, s.Causes, s.Watches,
+			msOf(s.ServingAfter), msOf(acks.LastAck), nil, msOf(s.LastVerdict), acks.LateAcks,
+			s.LateVerdicts, s.Missing, s.Flips, s.NodeFlips, s.Causes, s.Watches,
 		}
 		r.LastAck = &r.Restart.LastAck
 		fail(acks.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
 		if right := s.Polled.CorrectAfter; right > 0 {
 			r.Restart.CorrectAfter = new(msOf(right))
 			if right > t.cfg.Period {
-				r.Failures = append(r.Failures, fmt.Sprintf("verdicts took %v to recover after the kill, longer than the period of %v", right.Round(time.Millisecond), t.cfg.Period))
+				r.Failures = append(r.Failures, fmt.Sprintf("verdicts took %v to recover after the kill, longer than the period of %v",
+					right.Round(time.Millisecond), t.cfg.Period))
 			}
 		} else {
 			r.Failures = append(r.Failures, "some verdicts never recovered after the kill")
@@ -163,19 +166,23 @@ func (r *FleetResult) Table() [][]string {
 		if c.CPUCores != nil {
 			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
 		}
-		extra = append(extra, []string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
-			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled), ""})
+		extra = append(extra,
+			[]string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
+				c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled), ""})
 		if c.RolloutTime != nil {
 			extra = append(extra, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime), ""})
 		}
 		if c.MoveTime != nil {
-			extra = append(extra, []string{"nodes lost", fmt.Sprintf("%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), ""})
+			extra = append(extra, []string{
+				"nodes lost", fmt.Sprintf("%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), "",
+			})
 		}
 	}
 	if s := r.Restart; s != nil {
 		extra = append(extra,
-			[]string{"coordinator restart", fmt.Sprintf("serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
-				s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck), ""},
+			[]string{"coordinator restart",
+				fmt.Sprintf("serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
+					s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck), ""},
 			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
 				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
 	}

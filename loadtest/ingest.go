@@ -168,7 +168,8 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
 		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
-		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second", cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
+		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second",
+			cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
 	case cfg.Cores > 0 && cfg.External != nil:
 		return nil, errors.New("cores: can't pin a coordinator that is already running")
 	case cfg.Cores > len(cpus):
@@ -423,10 +424,12 @@ func knownMedian[T int64 | float64](runs []ingestRun, of func(*ingestRun) *T) (*
 func (t *IngestTest) result(o *outcome) *IngestResult {
 	cfg, runs := &t.cfg, o.runs
 	r := &IngestResult{
-		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: median(runs, (*ingestRun).rate), Offered: median(runs, (*ingestRun).offered),
+		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: median(runs, (*ingestRun).rate),
+		Offered:         median(runs, (*ingestRun).offered),
 		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
 		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
-		Duration: median(runs, func(r *ingestRun) float64 { return r.Seconds }), WarmUp: cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
+		Duration: median(runs, func(r *ingestRun) float64 { return r.Seconds }),
+		WarmUp:   cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
 		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
 	}
 	rate, cpu := spreadOf(runs, (*ingestRun).rate), (*Spread)(nil)

@@ -46,7 +46,8 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 		}
 		return ""
 	})
-	if *r.CPU <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.External != nil || len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 {
+	if *r.CPU <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.External != nil ||
+		len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 {
 		t.Errorf("implausible: %+v", r)
 	}
 	if n := len(r.Series); n < 5 || r.Series[0].Run != 0 || r.Series[n-1].Run != 2 || r.Series[n-1].Changes == 0 || len(r.Curve) == 0 {

@@ -132,7 +132,8 @@ func (c *Config) check(engineCPUs int) error {
 		return fmt.Errorf("address %v: fewer than %d addresses of 127.0.0.0/8 remain; use a lower address", c.Address.Addr(), c.Targets)
 	}
 	return errors.Join(
-		checkRange("duration", c.Duration, minPeriod, MaxDuration), checkRange("warm-up", c.Warmup, 0, MaxDuration), checkRange("slow-by", c.SlowBy, 0, MaxDelay),
+		checkRange("duration", c.Duration, minPeriod, MaxDuration), checkRange("warm-up", c.Warmup, 0, MaxDuration),
+		checkRange("slow-by", c.SlowBy, 0, MaxDelay),
 	)
 }
 
@@ -247,7 +248,9 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 }
 
 // runAndCount performs one run and records how many connections the target accepted during it.
-func (t *Test) runAndCount(ctx context.Context, j *engineJob, target *child, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
+func (t *Test) runAndCount(
+	ctx context.Context, j *engineJob, target *child, sampled func(Sample),
+) (r *engineRun, samples []Sample, err error) {
 	before, err := connections(target)
 	if err != nil {
 		return nil, nil, err
@@ -268,7 +271,8 @@ func (t *Test) startTargets() (*child, map[string]int64, error) {
 	if t.cfg.Kind == KindHTTP {
 		kinds = append(kinds, KindSlow, KindFailing)
 	}
-	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","), "--delay", t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
+	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","), "--delay",
+		t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
 	return startTarget(argv, t.otherCPUs)
 }
 

@@ -89,7 +89,8 @@ func config(kind string) Config {
 		panic(err)
 	}
 	return Config{
-		Kind: kind, Targets: 20, Period: 100 * time.Millisecond, Duration: 700 * time.Millisecond, Warmup: 300 * time.Millisecond, Runs: 1, Seed: 1,
+		Kind: kind, Targets: 20, Period: 100 * time.Millisecond, Duration: 700 * time.Millisecond,
+		Warmup: 300 * time.Millisecond, Runs: 1, Seed: 1,
 		SlowBy: 50 * time.Millisecond, EngineArgv: []string{self, "engine"}, TargetArgv: []string{self, "target"},
 	}
 }
@@ -303,7 +304,8 @@ func TestChildrenExitWhenParentIsKilled(t *testing.T) {
 		if _, err := out.Read(make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
-		parts := slices.Concat(children(t, cmd.Process.Pid, "engine"), children(t, cmd.Process.Pid, "target"), children(t, cmd.Process.Pid, "coordinator"),
+		parts := slices.Concat(children(t, cmd.Process.Pid, "engine"), children(t, cmd.Process.Pid, "target"),
+			children(t, cmd.Process.Pid, "coordinator"),
 			children(t, cmd.Process.Pid, "agents"), processesWith(t, dir+"/muster-loadtest-"))
 		if len(parts) < 2 {
 			t.Fatalf("%s: its processes are %v, want an engine and targets", kind, parts)
@@ -495,7 +497,9 @@ func TestReportIsSelfContained(t *testing.T) {
 			t.Errorf("the page has %q", never)
 		}
 	}
-	for _, want := range []string{"var uPlot=", "Leon Sorokin", "default-src 'none'", r.Machine.Kernel, r.Version, `"lag_p99_ms"`, `"percentile":99.9`, "probes per second"} {
+	for _, want := range []string{
+		"var uPlot=", "Leon Sorokin", "default-src 'none'", r.Machine.Kernel, r.Version, `"lag_p99_ms"`, `"percentile":99.9`, "probes per second",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -524,7 +528,8 @@ func TestTargetRespondsOnEveryLoopbackAddress(t *testing.T) {
 			}
 			answer, err := io.ReadAll(conn)
 			conn.Close()
-			if status := map[string]string{KindFailing: "500"}[kind]; err != nil || !strings.HasPrefix(string(answer), "HTTP/1.1 "+cmp.Or(status, "200")) || !strings.HasSuffix(string(answer), "\r\n\r\n"+strings.Repeat("ok\n", 683)[:2048]) {
+			if status := map[string]string{KindFailing: "500"}[kind]; err != nil || !strings.HasPrefix(string(answer),
+				"HTTP/1.1 "+cmp.Or(status, "200")) || !strings.HasSuffix(string(answer), "\r\n\r\n"+strings.Repeat("ok\n", 683)[:2048]) {
 				t.Errorf("%s at %s answers %q, %v", kind, host, answer, err)
 			}
 			if took := time.Since(begun); kind == KindSlow && took < 20*time.Millisecond {

@@ -91,7 +91,9 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 	d := &spec.Deployment{Meta: spec.Meta{Namespace: testNamespace, Name: deployment}, Spec: spec.DeploymentSpec{
 		Replicas: int32(n), Selector: spec.Selector{Labels: map[string]string{deployment: "yes"}},
 		Template: spec.PodTemplate{Labels: p.Labels, Spec: p.Spec},
-		Strategy: spec.Strategy{Type: spec.RollingUpdate, MaxSurge: &spec.IntOrPercent{}, MaxUnavailable: &spec.IntOrPercent{Value: 25, Percent: true}},
+		Strategy: spec.Strategy{
+			Type: spec.RollingUpdate, MaxSurge: &spec.IntOrPercent{}, MaxUnavailable: &spec.IntOrPercent{Value: 25, Percent: true},
+		},
 	}}
 	return uninterrupted(ctx, func(ctx context.Context) error {
 		_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{
@@ -109,9 +111,11 @@ func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	}
 	n := int32(f.rolloutPods())
 	err := f.waitFor(ctx, "the Deployment's rollout", func() (string, error) {
-		r, err := musterv1.NewDeploymentServiceClient(f.conn).GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
+		r, err := musterv1.NewDeploymentServiceClient(f.conn).GetDeployment(ctx,
+			&musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
 		s := r.GetDeployment().GetStatus()
-		if err != nil || s.GetObservedGeneration() == r.GetDeployment().GetMeta().GetGeneration() && s.GetUpdatedReplicas() == n && s.GetReadyReplicas() == n && s.GetReplicas() == n {
+		if err != nil || s.GetObservedGeneration() == r.GetDeployment().GetMeta().GetGeneration() &&
+			s.GetUpdatedReplicas() == n && s.GetReadyReplicas() == n && s.GetReplicas() == n {
 			return "", err
 		}
 		return fmt.Sprintf("%d of %d are up to date, %d ready", s.GetUpdatedReplicas(), n, s.GetReadyReplicas()), nil

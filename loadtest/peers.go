@@ -186,7 +186,8 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 	p.contenders = []contender{{Muster, p.startMuster}, {Kubelet, p.startKubelet}}
 	program, err := exec.LookPath(cfg.Blackbox)
 	if err != nil {
-		p.result.Skipped[Blackbox] = fmt.Sprintf("%s not found: run apt-get install prometheus-blackbox-exporter, or set --blackbox", cfg.Blackbox)
+		p.result.Skipped[Blackbox] = fmt.Sprintf("%s not found: run apt-get install prometheus-blackbox-exporter, or set --blackbox",
+			cfg.Blackbox)
 		return p, nil
 	}
 	if p.cfg.Blackbox, err = filepath.Abs(program); err != nil {
@@ -351,7 +352,8 @@ func (r *PeersResult) names() []string {
 // String formats the measurements as one progress line.
 func (p PeersProgress) String() string {
 	f := &p.Figures
-	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  %.3f conns/attempt  %d failed",
+	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  %.3f "+
+		"conns/attempt  %d failed",
 		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
 		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
 }

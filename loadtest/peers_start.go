@@ -68,15 +68,21 @@ func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{kubelet, kubelet.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) { return queryPeer(kubelet, target, f) }}, nil
+	return &runningProber{
+		kubelet, kubelet.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) { return queryPeer(kubelet, target, f) },
+	}, nil
 }
 
 func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
-	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{peerJob{l.Kind, l.Targets, l.Period, baseAddress, port}, p.cfg.Blackbox, p.cpu})
+	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{
+		peerJob{l.Kind, l.Targets, l.Period, baseAddress, port}, p.cfg.Blackbox, p.cpu,
+	})
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{scraper, int(response["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) }}, nil
+	return &runningProber{
+		scraper, int(response["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) },
+	}, nil
 }
 
 // startPeer starts a child, sends it the job, and returns its first response, which signals that it is ready.

@@ -64,7 +64,8 @@ func formatRatio(v float64) string {
 // Markdown formats the comparison as a table. The caption describes the setup and names the given command.
 func (r *PeersResult) Markdown(command string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n", command, r.rounds(), r.Machine.CPU, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Go)
+	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n",
+		command, r.rounds(), r.Machine.CPU, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Go)
 	for _, name := range []string{Kubelet, Blackbox} {
 		if v := r.Versions[name]; v != "" {
 			fmt.Fprintf(&b, "%s: %s.\n", name, v)
@@ -86,7 +87,8 @@ func (r *PeersResult) Markdown(command string) string {
 			runs, muster := l.ByProber[name], l.ByProber[Muster]
 			cpu, memory := "1", "1"
 			if name != Muster {
-				cpu, memory = formatRange(ratios(runs, muster, (*PeerFigures).perProbe), formatRatio), formatRange(ratios(runs, muster, (*PeerFigures).anonMiB), formatRatio)
+				cpu, memory = formatRange(ratios(runs, muster, (*PeerFigures).perProbe), formatRatio),
+					formatRange(ratios(runs, muster, (*PeerFigures).anonMiB), formatRatio)
 			}
 			rate := formatRangeOf(runs, (*PeerFigures).rate, thousands)
 			if median(runs, (*PeerFigures).rate) < (1-rateTolerance)*l.Load.wantRate() {
@@ -95,7 +97,8 @@ func (r *PeersResult) Markdown(command string) string {
 			if failed := failedPercent(runs); failed > 0 {
 				rate += fmt.Sprintf(", %.2g %% failed", failed)
 			}
-			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n", what, name, formatRangeOf(runs, (*PeerFigures).perProbe, thousands), cpu, rate,
+			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n",
+				what, name, formatRangeOf(runs, (*PeerFigures).perProbe, thousands), cpu, rate,
 				formatRangeOf(runs, (*PeerFigures).busy, whole), formatRangeOf(runs, (*PeerFigures).anonMiB, whole), memory)
 			what = ""
 		}
@@ -135,7 +138,8 @@ func failedPercent(runs []PeerFigures) float64 {
 // notes returns the list below the table. It shows muster's lag, and any mismatch between the counts of a prober and its target.
 func (r *PeersResult) notes() (notes []string) {
 	for _, l := range r.Loads {
-		missed, lag := int64(0), formatRangeOf(l.ByProber[Muster], func(f *PeerFigures) float64 { return f.LagP99 }, func(v float64) string { return fmt.Sprintf("%.1f", v) })
+		missed, lag := int64(0), formatRangeOf(l.ByProber[Muster], func(f *PeerFigures) float64 { return f.LagP99 },
+			func(v float64) string { return fmt.Sprintf("%.1f", v) })
 		for _, f := range l.ByProber[Muster] {
 			missed += f.Missed
 		}

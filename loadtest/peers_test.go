@@ -16,13 +16,19 @@ import (
 )
 
 func window(attempts int64, cpu time.Duration, anonMiB int64) PeerFigures {
-	return PeerFigures{Seconds: 10, Attempts: attempts, CPU: cpu, Anon: anonMiB << 20, Reported: attempts, Connections: attempts, Missed: -1, LagP99: -1}
+	return PeerFigures{
+		Seconds: 10, Attempts: attempts, CPU: cpu, Anon: anonMiB << 20, Reported: attempts, Connections: attempts, Missed: -1, LagP99: -1,
+	}
 }
 
 func TestRatiosAreComputedPerRound(t *testing.T) {
 	// The machine is twice as slow in the second round. That must not affect the round's ratio of 3.
-	muster := []PeerFigures{window(1000, 100*time.Millisecond, 10), window(1000, 200*time.Millisecond, 10), window(1000, 100*time.Millisecond, 10)}
-	peer := []PeerFigures{window(1000, 300*time.Millisecond, 40), window(1000, 600*time.Millisecond, 40), window(500, 300*time.Millisecond, 45)}
+	muster := []PeerFigures{
+		window(1000, 100*time.Millisecond, 10), window(1000, 200*time.Millisecond, 10), window(1000, 100*time.Millisecond, 10),
+	}
+	peer := []PeerFigures{
+		window(1000, 300*time.Millisecond, 40), window(1000, 600*time.Millisecond, 40), window(500, 300*time.Millisecond, 45),
+	}
 	if got := formatRange(ratios(peer, muster, (*PeerFigures).perProbe), formatRatio); got != "3.0× (3.0×–6.0×)" {
 		t.Errorf("CPU time: %s", got)
 	}
@@ -94,7 +100,8 @@ func TestTableWarnsAboutBusyMachine(t *testing.T) {
 			runs[i].Others = time.Second
 		}
 	}
-	if text := r.Markdown(""); !strings.Contains(text, "used 10% of the prober's CPU in the median window, and at most 10%") || !strings.Contains(text, "**These figures are from a busy machine**") {
+	if text := r.Markdown(""); !strings.Contains(text, "used 10% of the prober's CPU in the median window, and at most 10%") ||
+		!strings.Contains(text, "**These figures are from a busy machine**") {
 		t.Error(text)
 	}
 }
@@ -109,7 +116,9 @@ func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
 	if err != nil || string(again) != string(got) {
 		t.Errorf("written twice: %v, %q", err, again)
 	}
-	for _, document := range []string{"", "before\n", PeersBegin + "\n", PeersEnd + "\n" + PeersBegin + "\n", place + place, PeersBegin + PeersEnd} {
+	for _, document := range []string{
+		"", "before\n", PeersBegin + "\n", PeersEnd + "\n" + PeersBegin + "\n", place + place, PeersBegin + PeersEnd,
+	} {
 		if got, err := Insert([]byte(document), "new"); !errors.Is(err, ErrNoMarkers) || got != nil {
 			t.Errorf("%q: %q, %v, want ErrNoPlace", document, got, err)
 		}
@@ -124,7 +133,8 @@ func TestParseLoad(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		"": "want KIND:TARGETS:PERIOD", "http:10": "want KIND", "http:x:1s": "want KIND", "http:10:1": "want KIND", "http:10:1s:": "want KIND",
-		"exec:10:1s": "kind", "http:0:1s": "targets", "http:200001:1s": "targets", "tcp:1:1500ms": "period", "tcp:1:0s": "period", "tcp:1:2h": "period",
+		"exec:10:1s": "kind", "http:0:1s": "targets", "http:200001:1s": "targets",
+		"tcp:1:1500ms": "period", "tcp:1:0s": "period", "tcp:1:2h": "period",
 	} {
 		if _, err := ParseLoad(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want it to name %s", text, err, want)
@@ -294,7 +304,8 @@ func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testPeers(t)
-	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu} // ls rejects the exporter's flags
+	// ls rejects the exporter's flags
+	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
 		t.Errorf("%v, want the error of ls about --config.file", err)

@@ -233,7 +233,8 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 	if err != nil || kept[got.GetPod().GetMeta().GetUid()] {
 		return false, err
 	}
-	if _, err := client.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: testNamespace, Name: name, Grace: durationpb.New(0)}); err != nil {
+	if _, err := client.DeletePod(ctx,
+		&musterv1.DeletePodRequest{Namespace: testNamespace, Name: name, Grace: durationpb.New(0)}); err != nil {
 		return false, err
 	}
 	err = f.createPod(ctx, fresh)

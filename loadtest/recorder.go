@@ -58,7 +58,9 @@ type recorder struct {
 }
 
 func newRecorder(probes int, period time.Duration) *recorder {
-	return &recorder{period: int64(period), created: time.Now(), schedules: make([]schedule, probes), window: newTotals(3), recent: newTotals(2)}
+	return &recorder{
+		period: int64(period), created: time.Now(), schedules: make([]schedule, probes), window: newTotals(3), recent: newTotals(2),
+	}
 }
 
 // nanos converts t to Unix nanoseconds using the monotonic clock, so that a change of the system time does not appear as lag.

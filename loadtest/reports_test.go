@@ -37,17 +37,21 @@ func aResultOf(period time.Duration) *Result {
 		var samples []Sample
 		for i := range 32 {
 			samples = append(samples, Sample{
-				At: float64(i + 1), Seconds: 1, WarmUp: i < 12, CPU: wave(0.09, i+n), Attempts: int64(wave(1000, i+n)), LatencyP99: wave(3, i), LagP99: wave(4, i+n),
+				At: float64(i + 1), Seconds: 1, WarmUp: i < 12, CPU: wave(0.09, i+n), Attempts: int64(wave(1000, i+n)),
+				LatencyP99: wave(3, i), LagP99: wave(4, i+n),
 				LagMax: wave(9, i+2*n), RSS: int64(wave(60<<20, i)), Anon: int64(wave(40<<20, i+n)),
 			})
 		}
 		runs = append(runs, engineRun{
-			Seconds: 20, Complete: true, Attempts: 20_000, TotalAttempts: 32_000, Connections: 32_000, CPU: time.Duration(1800+n) * time.Millisecond, RSS: 62 << 20, Anon: 41 << 20,
+			Seconds: 20, Complete: true, Attempts: 20_000, TotalAttempts: 32_000, Connections: 32_000,
+			CPU: time.Duration(1800+n) * time.Millisecond, RSS: 62 << 20, Anon: 41 << 20,
 			AnonEmpty: 6 << 20, Spread: 1.4, Lag: quantiles{1, 4, 9}, Latency: quantiles{0.4, 3, 12}, Curve: aCurve(12 + float64(n)),
 		})
 		series = append(series, samples)
 	}
-	t := &Test{cfg: Config{Kind: KindHTTP, Targets: 10_000, Period: period, Warmup: 12 * time.Second, Duration: 20 * time.Second, Runs: 2, Seed: 1}}
+	t := &Test{
+		cfg: Config{Kind: KindHTTP, Targets: 10_000, Period: period, Warmup: 12 * time.Second, Duration: 20 * time.Second, Runs: 2, Seed: 1},
+	}
 	r := &Result{Machine: aMachine()}
 	r.fill(t, runs, series, false)
 	return r
@@ -55,17 +59,18 @@ func aResultOf(period time.Duration) *Result {
 
 // aFailoverResult returns a result with moves of both classes, with and without overlap.
 func aFailoverResult() *FailoverResult {
-	r := &FailoverResult{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3, Pods: 3, Rounds: 2, Lease: 5, Seed: 1, Losses: []Loss{
-		{Kind: LossKill, Node: "node-2", Detected: 590, Doubled: 1, Moves: []Move{
-			{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-1", Bound: 800, Started: 1290, Ready: 920},
-			{Pod: "fast-7d9c5b7f6c-q8s1z", Class: ClassFast, To: "node-3", Bound: 810, Started: 1370, Ready: 1230, Doubled: true},
-			{Pod: "single-2", Class: ClassFenced, To: "node-1", Bound: 5440, Started: 5760, Ready: 5670, Doubled: true},
-		}},
-		{Kind: LossHang, Node: "node-1", Detected: 1450, Moves: []Move{
-			{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-2", Bound: 1940, Started: 2250, Ready: 2060},
-			{Pod: "single-2", Class: ClassFenced, To: "node-3", Bound: 5820, Started: 6270, Ready: 5940},
-		}},
-	}}
+	r := &FailoverResult{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3,
+		Pods: 3, Rounds: 2, Lease: 5, Seed: 1, Losses: []Loss{
+			{Kind: LossKill, Node: "node-2", Detected: 590, Doubled: 1, Moves: []Move{
+				{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-1", Bound: 800, Started: 1290, Ready: 920},
+				{Pod: "fast-7d9c5b7f6c-q8s1z", Class: ClassFast, To: "node-3", Bound: 810, Started: 1370, Ready: 1230, Doubled: true},
+				{Pod: "single-2", Class: ClassFenced, To: "node-1", Bound: 5440, Started: 5760, Ready: 5670, Doubled: true},
+			}},
+			{Kind: LossHang, Node: "node-1", Detected: 1450, Moves: []Move{
+				{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-2", Bound: 1940, Started: 2250, Ready: 2060},
+				{Pod: "single-2", Class: ClassFenced, To: "node-3", Bound: 5820, Started: 6270, Ready: 5940},
+			}},
+		}}
 	r.summarize(LossKinds)
 	return r
 }
@@ -79,7 +84,8 @@ var aRun = ingestRun{
 // aSample returns the sample for second i of an ingest test.
 func aSample(i int) IngestSample {
 	return IngestSample{
-		At: float64(i), Seconds: 1, Offered: wave(9000, i), CPU: wave(0.3, i), RSS: int64(wave(700<<20, i)), WarmUp: i < 10, Changes: int64(i % 7),
+		At: float64(i), Seconds: 1, Offered: wave(9000, i), CPU: wave(0.3, i),
+		RSS: int64(wave(700<<20, i)), WarmUp: i < 10, Changes: int64(i % 7),
 		WatcherP50: wave(1, i), WatcherMax: wave(20, i),
 	}
 }
@@ -87,7 +93,9 @@ func aSample(i int) IngestSample {
 // anIngestResult returns a result with two runs. anExternalIngestResult returns the same without CPU and memory usage.
 func anIngestResult() *IngestResult { return anIngestResultOf(nil, aRun.CPU) }
 func anExternalIngestResult() *IngestResult {
-	return anIngestResultOf(&ExternalCoordinator{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"}, -1)
+	return anIngestResultOf(&ExternalCoordinator{
+		Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused",
+	}, -1)
 }
 
 func anIngestResultOf(met *ExternalCoordinator, cpu time.Duration) *IngestResult {
@@ -120,7 +128,8 @@ func aFleetResult() *FleetResult {
 		machine: aMachine(), runs: []ingestRun{aRun}, churned: &churnStats{Run: aRun, Replaced: 600, Cuts: 20, Settled: 300 * time.Millisecond},
 		restarted: &restartStats{LastAck: 7600 * time.Millisecond},
 		observed: observations{
-			ServingAfter: 5200 * time.Millisecond, Polled: pollResult{CorrectAfter: 5900 * time.Millisecond}, LastVerdict: 21_700 * time.Millisecond, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
+			ServingAfter: 5200 * time.Millisecond, Polled: pollResult{CorrectAfter: 5900 * time.Millisecond},
+			LastVerdict: 21_700 * time.Millisecond, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
 		},
 	}
 	for i := range 80 {

@@ -131,7 +131,8 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
 	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
-		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // without lag, a low rate only means that few probes were due
+		// without lag, a low rate only means that few probes were due
+		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
 	}))
 	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), interrupted
 	r.Slow, r.Failing, r.Body, r.Seed = cfg.Slow, cfg.Failing, cfg.Body, cfg.Seed
@@ -142,7 +143,9 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 		}
 	}
 	if runs[0].Connections >= 0 {
-		r.ConnectionsPerAttempt = new(median(runs, func(r *engineRun) float64 { return float64(r.Connections) / float64(max(r.TotalAttempts, 1)) }))
+		r.ConnectionsPerAttempt = new(median(runs, func(r *engineRun) float64 {
+			return float64(r.Connections) / float64(max(r.TotalAttempts, 1))
+		}))
 	}
 	if !closed {
 		missed, spread := int64(0), median(runs, func(r *engineRun) float64 { return r.Spread })
@@ -155,7 +158,8 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	for i := range runs {
 		at := &runs[i]
 		f := RunFigures{
-			ProbesPerSecond: at.rate(), CPU: at.cpu(), RSS: at.RSS, Anon: at.Anon, LatencyP99: at.Latency.P99, LatencyMax: at.Latency.Max, Failed: at.Failed,
+			ProbesPerSecond: at.rate(), CPU: at.cpu(), RSS: at.RSS, Anon: at.Anon, LatencyP99: at.Latency.P99,
+			LatencyMax: at.Latency.Max, Failed: at.Failed,
 			Duration: at.Seconds,
 		}
 		if !closed {

@@ -114,7 +114,8 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		Timeout: scrapeTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: maxScrapes, DisableCompression: true},
 	}}
 	stderr := &tailBuffer{}
-	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address, "--log.level", "error") //nolint:gosec // the user chose the program
+	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address,
+		"--log.level", "error") //nolint:gosec // the user chose the program
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	e.cmd.Stdin, e.cmd.Stderr, e.cmd.WaitDelay = strings.NewReader(exporterConfig), stderr, time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

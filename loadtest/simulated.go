@@ -118,7 +118,8 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 		lease: &simulatedLease{sessions: time.Now().UnixMilli()},
 	}
 	info := spec.NodeInfo{
-		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50}, Runtimes: []string{"process"},
+		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
+		Runtimes:  []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: run},
 	}
@@ -264,7 +265,9 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: runningStatus(at.Pod, now)}
 		if _, known := p.statuses[at.Pod.UID]; !known {
 			for _, c := range at.Pod.Spec.AllContainers() {
-				for kind, probe := range map[spec.ProbeKind]*spec.Probe{spec.Liveness: c.Liveness, spec.Readiness: c.Readiness, spec.Startup: c.Startup} {
+				for kind, probe := range map[spec.ProbeKind]*spec.Probe{
+					spec.Liveness: c.Liveness, spec.Readiness: c.Readiness, spec.Startup: c.Startup,
+				} {
 					if probe != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)

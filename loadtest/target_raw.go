@@ -49,7 +49,8 @@ func listenRaw(t Target, connections *atomic.Int64) (_ *rawServer, err error) {
 		status = "500 Internal Server Error"
 	}
 	r := &rawServer{kind: t.Kind, connections: connections, heads: map[int][]byte{}, listen: -1, epoll: -1}
-	r.response = fmt.Appendf(nil, "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", status, t.Body, t.body())
+	r.response = fmt.Appendf(nil, "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s",
+		status, t.Body, t.body())
 	if t.Kind == KindSlow {
 		r.delay = t.Delay
 	}

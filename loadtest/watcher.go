@@ -103,7 +103,9 @@ func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 
 // watchAllProbes opens a watch of every probe of the test.
 func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
-	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: testNamespace}})
+	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{
+		Filter: &musterv1.ProbeFilter{Namespace: testNamespace},
+	})
 }
 
 // change makes the agent report a new verdict for a probe, and starts timing its delivery.

@@ -112,7 +112,8 @@ func New(initArgv []string, names ...string) (*Net, error) {
 		}
 		addr = addr.Next()
 		n.hosts[name] = &host{
-			name: name, addr: netip.PrefixFrom(addr, network.Bits()), mac: append(net.HardwareAddr{2, 0}, addr.AsSlice()...), port: fmt.Sprintf("port%d", i+1),
+			name: name, addr: netip.PrefixFrom(addr, network.Bits()), mac: append(net.HardwareAddr{2, 0}, addr.AsSlice()...),
+			port: fmt.Sprintf("port%d", i+1),
 		}
 	}
 	if err := n.createBridge(); err != nil {

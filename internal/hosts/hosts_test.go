@@ -171,7 +171,9 @@ func TestHostsHaveSeparateNamespaces(t *testing.T) {
 	if got := run("a", "ls /run/netns; cat /proc/sys/net/ipv4/ip_forward; grep -c /run/mine /proc/self/mounts"); got != "x\n1\n1" {
 		t.Errorf("a shows %q", got)
 	}
-	if got := run("b", "ls -d /run/mine 2>/dev/null; ls /run/netns; cat /proc/sys/net/ipv4/ip_forward; grep -c /run/mine /proc/self/mounts || true"); got != "0\n0" {
+	if got := run("b",
+		"ls -d /run/mine 2>/dev/null; ls /run/netns; cat /proc/sys/net/ipv4/ip_forward; grep -c /run/mine "+
+			"/proc/self/mounts || true"); got != "0\n0" {
 		t.Errorf("b shows %q", got)
 	}
 	if b, err := os.ReadFile("/proc/self/mounts"); err != nil || bytes.Contains(b, []byte("/run/mine")) {

@@ -48,7 +48,9 @@ func main() {
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	cfg := loadtest.PeersConfig{Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter"}
+	cfg := loadtest.PeersConfig{
+		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
+	}
 	quick, write, loads := false, "", []string{}
 	for _, l := range loadtest.DefaultLoads {
 		loads = append(loads, l.String())

@@ -156,7 +156,9 @@ func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }
 func pod(j *job, i int) *v1.Pod {
 	handler := v1.ProbeHandler{TCPSocket: &v1.TCPSocketAction{Port: intstr.FromInt(j.Port)}}
 	if j.Kind == "http" {
-		handler = v1.ProbeHandler{HTTPGet: &v1.HTTPGetAction{Path: fmt.Sprintf("/ready/%d", i), Port: intstr.FromInt(j.Port), Scheme: v1.URISchemeHTTP}}
+		handler = v1.ProbeHandler{
+			HTTPGet: &v1.HTTPGetAction{Path: fmt.Sprintf("/ready/%d", i), Port: intstr.FromInt(j.Port), Scheme: v1.URISchemeHTTP},
+		}
 	}
 	return &v1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
