@@ -133,8 +133,11 @@ func (n *Net) Processes(name string) ([]Process, error) {
 
 // has reports whether pid is a process in the host, other than its init process.
 func (h *host) has(pid int) bool {
+	if pid == h.init.Process.Pid {
+		return false
+	}
 	fd, err := unix.Open(fmt.Sprintf("/proc/%d/ns/pid", pid), unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil || pid == h.init.Process.Pid {
+	if err != nil {
 		return false // the process has exited
 	}
 	for {

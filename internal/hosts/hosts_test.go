@@ -180,7 +180,7 @@ func TestHostsHaveSeparateNamespaces(t *testing.T) {
 		t.Errorf("a host's mount is visible outside the host: %v", err)
 	}
 	if _, err := n.Run("a", "sh", "-c", "echo why; exit 3"); err == nil || !strings.Contains(err.Error(), "exit status 3: why") {
-		t.Errorf("a command that fails says %v", err)
+		t.Errorf("a failing command returned %v", err)
 	}
 }
 
@@ -376,7 +376,7 @@ func TestKilledHostIsSilentAndCanReboot(t *testing.T) {
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // sockets support deadlines
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the dead host said %v", err)
+		t.Errorf("read from the killed host: %v", err)
 	}
 	if _, err := n.Run("b", "true"); err == nil || !strings.Contains(err.Error(), "powered off") {
 		t.Errorf("run on a dead host: %v", err)
@@ -601,4 +601,23 @@ func beVictim(t *testing.T) {
 	}
 	fmt.Println("ready")
 	select {}
+}
+
+func TestProcessesDoesNotLeakFileDescriptors(t *testing.T) {
+	short(t)
+	n := newNetwork(t, "a")
+	open := func() int {
+		files, err := os.ReadDir("/proc/self/fd")
+		n.check(err, "list open files")
+		return len(files)
+	}
+	const calls = 20
+	before := open()
+	for range calls {
+		_, err := n.Processes("a")
+		n.check(err, "list processes")
+	}
+	if leaked := open() - before; leaked >= calls/2 {
+		t.Errorf("%d calls left %d more files open", calls, leaked)
+	}
 }
