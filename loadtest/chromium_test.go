@@ -69,7 +69,8 @@ type renderedPage struct {
 const measureScript = `<script>
 addEventListener("load", () => setTimeout(() => {
   const box = e => { const b = e.getBoundingClientRect(); return {X: b.x, Y: b.y, Width: b.width, Height: b.height}; };
-  const parts = [...document.querySelectorAll(".plot, meter")].map(e => ({ID: e.id || e.localName, Box: box(e), Canvases: [...e.querySelectorAll(".uplot canvas")].map(box)}));
+  const parts = [...document.querySelectorAll(".plot, meter")]
+    .map(e => ({ID: e.id || e.localName, Box: box(e), Canvases: [...e.querySelectorAll(".uplot canvas")].map(box)}));
   document.documentElement.setAttribute("data-parts", JSON.stringify({Parts: parts, Wide: document.documentElement.scrollWidth}));
 }, 100));
 </script>

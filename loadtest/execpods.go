@@ -69,8 +69,8 @@ func startPods(ctx context.Context, j *engineJob) (*execPods, error) {
 		g.Go(func() error {
 			ref := container.PodRef{UID: podUID(i, j.Seed), Epoch: 1}
 			name := fmt.Sprintf("pod-%d", i)
-			if _, err := r.EnsurePod(ctx,
-				container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}); err != nil {
+			cfg := container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}
+			if _, err := r.EnsurePod(ctx, cfg); err != nil {
 				return fmt.Errorf("start pod %s: %w", name, err)
 			}
 			c, err := r.StartContainer(ctx, ref, container.ContainerConfig{

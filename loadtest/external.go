@@ -147,7 +147,7 @@ func (s *metricsClient) usage(ctx context.Context) (usage, error) {
 
 // checkExternal reads an external coordinator's version and tries its metrics. It fails if the test's node names or namespace are in use.
 func (f *fleet) checkExternal(ctx context.Context) error {
-	r, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
+	r, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
 		return fmt.Errorf("get the coordinator's status: %w", err)
 	}
@@ -163,7 +163,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 		nodes[f.nodeName(i)] = true
 	}
 	for page := ""; ; {
-		r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{PageSize: 5000, PageToken: page})
+		r, err := f.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{PageSize: 5000, PageToken: page})
 		if err != nil {
 			return fmt.Errorf("list nodes: %w", err)
 		}
@@ -177,9 +177,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 			break
 		}
 	}
-	pods, err := musterv1.NewPodServiceClient(f.conn).ListPods(ctx, &musterv1.ListPodsRequest{
-		PageSize: 1, Filter: &musterv1.PodFilter{Namespace: testNamespace},
-	})
+	pods, err := f.pods.ListPods(ctx, &musterv1.ListPodsRequest{PageSize: 1, Filter: &musterv1.PodFilter{Namespace: testNamespace}})
 	switch {
 	case err != nil:
 		return fmt.Errorf("list pods: %w", err)
@@ -193,16 +191,15 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 // taintNodes taints each simulated node and then lets it accept pods. The nodes register with a capacity of 0, so that no real
 // pod is placed on them before the taint.
 func (f *fleet) taintNodes(ctx context.Context) error {
-	client := musterv1.NewNodeServiceClient(f.conn)
 	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
 	return f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
 		for {
-			r, err := client.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
+			r, err := f.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
 			if err == nil {
 				n := r.GetNode()
 				n.Taints = wire.TaintsToProto([]spec.Taint{{Key: simulatedLabel, Effect: spec.NoSchedule}})
 				err = uninterrupted(ctx, func(ctx context.Context) error {
-					_, err := client.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n})
+					_, err := f.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n})
 					return err
 				})
 			}
@@ -253,7 +250,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		err = errors.Join(err, fmt.Errorf("%d nodes are left: %w", len(left), left[0]))
 	}
 	for _, id := range f.tokens {
-		if _, revoked := musterv1.NewClusterServiceClient(f.conn).RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: id}); revoked != nil &&
+		if _, revoked := f.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: id}); revoked != nil &&
 			status.Code(revoked) != codes.NotFound {
 			err = errors.Join(err, fmt.Errorf("revoke token %s: %w", id, revoked))
 		}
@@ -266,9 +263,8 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 
 // deletePods deletes the test's pods, and waits until they are gone.
 func (f *fleet) deletePods(ctx context.Context) error {
-	client := musterv1.NewPodServiceClient(f.conn)
 	for {
-		r, err := client.ListPods(ctx, &musterv1.ListPodsRequest{
+		r, err := f.pods.ListPods(ctx, &musterv1.ListPodsRequest{
 			PageSize: 5000, Filter: &musterv1.PodFilter{Namespace: testNamespace, LabelSelector: simulatedLabel + "=" + f.label},
 		})
 		if err != nil {
@@ -285,7 +281,7 @@ func (f *fleet) deletePods(ctx context.Context) error {
 				continue
 			}
 			g.Go(func() error {
-				_, err := client.DeletePod(each, &musterv1.DeletePodRequest{
+				_, err := f.pods.DeletePod(each, &musterv1.DeletePodRequest{
 					Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Grace: durationpb.New(0),
 				})
 				if err != nil && !slices.Contains([]codes.Code{codes.NotFound, codes.Aborted}, status.Code(err)) {
@@ -305,9 +301,7 @@ func (f *fleet) deletePods(ctx context.Context) error {
 
 // deleteRemainingNodes deletes all nodes that have this test's label.
 func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
-	r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{
-		LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000,
-	})
+	r, err := f.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000})
 	if err != nil {
 		return []error{fmt.Errorf("list nodes: %w", err)}
 	}
@@ -322,7 +316,7 @@ func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 // deleteNode deletes a node. It retries until the coordinator has noticed the end of the node's session.
 func (f *fleet) deleteNode(ctx context.Context, name string) error {
 	for {
-		_, err := musterv1.NewNodeServiceClient(f.conn).DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
+		_, err := f.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		switch code := status.Code(err); {
 		case err == nil, code == codes.NotFound: // NotFound means that the node never registered
 			return nil

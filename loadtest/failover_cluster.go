@@ -229,13 +229,13 @@ func (f *failover) podSpec() spec.PodSpec {
 // createPods increases the number of pods in each failover class from first to n.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
-	_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx,
-		&musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
-			Meta: spec.Meta{Namespace: "default", Name: "fast"},
-			Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels},
-				Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // at most MaxFailoverPods
-		})})
-	if err != nil {
+	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
+		Meta: spec.Meta{Namespace: "default", Name: "fast"},
+		Spec: spec.DeploymentSpec{
+			Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()},
+		},
+	})}
+	if _, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, request); err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
 	for i := first; i < n; i++ {

@@ -108,7 +108,7 @@ func (r *FailoverResult) summarize(kinds []string) {
 	}
 	for _, kind := range kinds {
 		for _, class := range []string{ClassFast, ClassFenced} {
-			var shown, bound, started, ready []float64
+			var detected, bound, started, ready []float64
 			for _, l := range r.Losses {
 				if l.Kind != kind {
 					continue
@@ -125,11 +125,11 @@ func (r *FailoverResult) summarize(kinds []string) {
 					}
 				}
 				if moved {
-					shown = append(shown, l.Detected)
+					detected = append(detected, l.Detected)
 				}
 			}
 			r.Figures = append(r.Figures, FailoverFigure{
-				kind, class, len(ready), nearestRanks(shown), nearestRanks(bound), nearestRanks(started), nearestRanks(ready),
+				kind, class, len(ready), nearestRanks(detected), nearestRanks(bound), nearestRanks(started), nearestRanks(ready),
 			})
 		}
 	}

@@ -226,6 +226,11 @@ type fleet struct {
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
 	backgroundRate float64
+
+	pods        musterv1.PodServiceClient
+	deployments musterv1.DeploymentServiceClient
+	nodes       musterv1.NodeServiceClient
+	cluster     musterv1.ClusterServiceClient
 }
 
 // run joins the agents, creates their pods, and runs all phases of the test.
@@ -322,6 +327,8 @@ func (f *fleet) dial() (err error) {
 		return err
 	}
 	f.conn, err = f.target.Dial()
+	f.pods, f.deployments = musterv1.NewPodServiceClient(f.conn), musterv1.NewDeploymentServiceClient(f.conn)
+	f.nodes, f.cluster = musterv1.NewNodeServiceClient(f.conn), musterv1.NewClusterServiceClient(f.conn)
 	return err
 }
 
@@ -351,7 +358,7 @@ const maxTokenUses = 1000
 func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	var made *musterv1.CreateTokenResponse
 	err := uninterrupted(ctx, func(ctx context.Context) (err error) {
-		made, err = musterv1.NewClusterServiceClient(f.conn).CreateToken(ctx, &musterv1.CreateTokenRequest{
+		made, err = f.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
 			Role: musterv1.Role_ROLE_NODE, Ttl: durationpb.New(time.Hour), Uses: int32(to - from),
 		})
 		return err
@@ -467,7 +474,7 @@ func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duratio
 
 func (f *fleet) createPod(ctx context.Context, i int) error {
 	return uninterrupted(ctx, func(ctx context.Context) error {
-		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
+		_, err := f.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
 		return err
 	})
 }

@@ -161,38 +161,37 @@ func (r *FleetResult) Table() [][]string {
 		suffix = ", including other clients"
 	}
 	extra := [][]string{{"store writes", fmt.Sprintf("%.2f/s in the steady state%s", r.Writes, suffix), ""}}
+	add := func(name, format string, args ...any) {
+		extra = append(extra, []string{name, fmt.Sprintf(format, args...), ""})
+	}
 	if c := r.Churn; c != nil {
 		busy := "CPU usage " + unknownText
 		if c.CPUCores != nil {
 			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
 		}
-		extra = append(extra,
-			[]string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
-				c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled), ""})
+		add("churn", "%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
+			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled)
 		if c.RolloutTime != nil {
-			extra = append(extra, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime), ""})
+			add("rollout", "%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime)
 		}
 		if c.MoveTime != nil {
-			extra = append(extra, []string{
-				"nodes lost", fmt.Sprintf("%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), "",
-			})
+			add("nodes lost", "%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime)
 		}
 	}
 	if s := r.Restart; s != nil {
+		add("coordinator restart", "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
+			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck)
 		extra = append(extra,
-			[]string{"coordinator restart",
-				fmt.Sprintf("serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
-					s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck), ""},
 			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
 				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
 	}
 	if r.External != nil {
-		extra = append(extra, []string{"skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external", ""})
+		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
 	}
 	for _, f := range r.Failures {
-		extra = append(extra, []string{"failed", f, ""})
+		add("failed", "%s", f)
 	}
-	extra = append(extra, []string{"note", "simulated agents don't gossip or run containers", ""})
+	add("note", "simulated agents don't gossip or run containers")
 	return slices.Concat(rows[:end], extra, rows[end:])
 }
 

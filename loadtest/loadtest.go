@@ -271,8 +271,8 @@ func (t *Test) startTargets() (*child, map[string]int64, error) {
 	if t.cfg.Kind == KindHTTP {
 		kinds = append(kinds, KindSlow, KindFailing)
 	}
-	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","), "--delay",
-		t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
+	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","),
+		"--delay", t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
 	return startTarget(argv, t.otherCPUs)
 }
 

@@ -429,8 +429,8 @@ func TestResultHasStableJSONKeys(t *testing.T) {
 	open, cfg := probes(t, config(KindTCP)), config(KindTCP)
 	cfg.Period, cfg.Targets = 0, 10
 	closed := probes(t, cfg)
-	if asked := closed.ProbesPerSecond; closed.Saturated != (asked < 95) { // a busy machine may be too slow for ten probes
-		t.Errorf("saturated %v at %v of 100 probes per second", closed.Saturated, asked)
+	if rate := closed.ProbesPerSecond; closed.Saturated != (rate < 95) { // a busy machine may be too slow for ten probes
+		t.Errorf("saturated %v at %v of 100 probes per second", closed.Saturated, rate)
 	}
 	if keys(t, open) != keys(t, closed) {
 		t.Errorf("an open loop has\n%s\na closed one\n%s", keys(t, open), keys(t, closed))

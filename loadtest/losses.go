@@ -96,7 +96,7 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 		},
 	}}
 	return uninterrupted(ctx, func(ctx context.Context) error {
-		_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{
+		_, err := f.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{
 			Deployment: wire.DeploymentToProto(d), AllowMissing: true,
 		})
 		return err
@@ -111,8 +111,7 @@ func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	}
 	n := int32(f.rolloutPods())
 	err := f.waitFor(ctx, "the Deployment's rollout", func() (string, error) {
-		r, err := musterv1.NewDeploymentServiceClient(f.conn).GetDeployment(ctx,
-			&musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
+		r, err := f.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
 		s := r.GetDeployment().GetStatus()
 		if err != nil || s.GetObservedGeneration() == r.GetDeployment().GetMeta().GetGeneration() &&
 			s.GetUpdatedReplicas() == n && s.GetReadyReplicas() == n && s.GetReplicas() == n {

@@ -306,7 +306,7 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 	if f.Attempts == 0 {
 		return nil, errors.New("no probe reached its target")
 	}
-	last, err := r.count(f, target)
+	last, err := r.count(r.child, target, f)
 	f.Connections = last - first
 	return f, err
 }
@@ -352,8 +352,8 @@ func (r *PeersResult) names() []string {
 // String formats the measurements as one progress line.
 func (p PeersProgress) String() string {
 	f := &p.Figures
-	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  %.3f "+
-		"conns/attempt  %d failed",
+	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  "+
+		"%.3f connections/attempt  %d failed",
 		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
 		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
 }

@@ -21,7 +21,7 @@ type runningProber struct {
 	child *child
 	pid   int
 	// count stores the prober's own counters in f, and returns the target's connection count at about the same time.
-	count func(f *PeerFigures, target *child) (connections int64, err error)
+	count func(prober, target *child, f *PeerFigures) (connections int64, err error)
 }
 
 // peerJob configures the process of a peer.
@@ -49,18 +49,21 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the engine exited early: %w", engine.exitError())
 	}
-	return &runningProber{engine, engine.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) {
-		for {
-			var s engineMessage
-			if err := engine.receive(&s); err != nil {
-				return 0, fmt.Errorf("read from the engine: %w", err)
-			}
-			if s.Run != nil { // the engine has stopped probing
-				f.Reported, f.Failed, f.Missed, f.LagP99 = s.Run.TotalAttempts, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
-				return connections(target)
-			}
+	return &runningProber{engine, engine.cmd.Process.Pid, queryEngine}, nil
+}
+
+// queryEngine waits for the result of muster's engine, stores it in f, and returns the target's connection count.
+func queryEngine(engine, target *child, f *PeerFigures) (int64, error) {
+	for {
+		var s engineMessage
+		if err := engine.receive(&s); err != nil {
+			return 0, fmt.Errorf("read from the engine: %w", err)
 		}
-	}}, nil
+		if s.Run != nil { // the engine has stopped probing
+			f.Reported, f.Failed, f.Missed, f.LagP99 = s.Run.TotalAttempts, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
+			return connections(target)
+		}
+	}
 }
 
 func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
@@ -68,9 +71,7 @@ func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{
-		kubelet, kubelet.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) { return queryPeer(kubelet, target, f) },
-	}, nil
+	return &runningProber{kubelet, kubelet.cmd.Process.Pid, queryPeer}, nil
 }
 
 func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
@@ -80,9 +81,7 @@ func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{
-		scraper, int(response["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) },
-	}, nil
+	return &runningProber{scraper, int(response["pid"]), queryPeer}, nil
 }
 
 // startPeer starts a child, sends it the job, and returns its first response, which signals that it is ready.

@@ -111,7 +111,7 @@ func (f *fleet) measureBackground(ctx context.Context) error {
 
 // counters returns the store's revision and the number of probe results that the coordinator has ingested.
 func (f *fleet) counters(ctx context.Context) (revision, results int64, err error) {
-	r, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
+	r, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
 		return 0, 0, fmt.Errorf("get the coordinator's status: %w", err)
 	}
@@ -227,13 +227,12 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 
 // replace deletes the pod with index old and creates the one with index fresh. It returns false if the old pod's UID is in kept.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
-	client := musterv1.NewPodServiceClient(f.conn)
 	name := fmt.Sprintf("pod-%d", old)
-	got, err := client.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
+	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
 	if err != nil || kept[got.GetPod().GetMeta().GetUid()] {
 		return false, err
 	}
-	if _, err := client.DeletePod(ctx,
+	if _, err := f.pods.DeletePod(ctx,
 		&musterv1.DeletePodRequest{Namespace: testNamespace, Name: name, Grace: durationpb.New(0)}); err != nil {
 		return false, err
 	}

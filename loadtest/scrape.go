@@ -186,10 +186,10 @@ func (s *scraper) run(ctx context.Context) {
 	}
 	interval := float64(s.job.Period) / float64(len(urls))
 	start := time.Now()
-	for asked := 0; sleep(ctx, scrapeTick); {
-		for due := int(float64(time.Since(start)) / interval); asked < due; asked++ {
+	for next := 0; sleep(ctx, scrapeTick); {
+		for due := int(float64(time.Since(start)) / interval); next < due; next++ {
 			select {
-			case work <- asked % len(urls):
+			case work <- next % len(urls):
 			default:
 			}
 		}

@@ -190,7 +190,7 @@ func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writ
 	defer cancel()
 	return Serve(ctx, targets, func(all []*Listening) error {
 		enc := json.NewEncoder(out)
-		say := func(of func(*Listening) int64) error {
+		send := func(of func(*Listening) int64) error {
 			counts := map[string]int64{}
 			for _, l := range all {
 				counts[l.Kind] = of(l)
@@ -200,11 +200,11 @@ func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writ
 		go func() { // may run until the process exits, because a read of stdin can't be canceled
 			defer cancel()
 			for lines := bufio.NewScanner(in); lines.Scan(); {
-				if say((*Listening).Connections) != nil {
+				if send((*Listening).Connections) != nil {
 					return
 				}
 			}
 		}()
-		return say(func(l *Listening) int64 { return int64(l.Port) })
+		return send(func(l *Listening) int64 { return int64(l.Port) })
 	})
 }
