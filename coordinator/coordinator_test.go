@@ -144,16 +144,16 @@ func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
 	}
 	first := name(dir, "here")
 	if again := name(dir, "here"); again != first {
-		t.Errorf("after a restart it is %q, and was %q", again, first)
+		t.Errorf("identity after a restart = %q, want %q", again, first)
 	}
 	if err := os.CopyFS(elsewhere, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
 	if name(elsewhere, "here") == first {
-		t.Errorf("a copy on this machine is %q, too", first)
+		t.Errorf("a copy on this machine has the same identity %q", first)
 	}
 	if name(dir, "there") == first { // a cloned disk image has the same location and ID
-		t.Errorf("a copy on another machine is %q, too", first)
+		t.Errorf("a copy on another machine has the same identity %q", first)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
 	}
 	for _, a := range own {
 		if at := net.JoinHostPort(a.(*net.IPNet).IP.String(), "7704"); !local(at) {
-			t.Errorf("%s is an address of this machine", at)
+			t.Errorf("the local address %s is not recognized", at)
 		}
 	}
 }

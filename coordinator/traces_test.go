@@ -58,7 +58,7 @@ func TestFailoverTraceMatchesItsRecord(t *testing.T) {
 	} {
 		s := spans[i]
 		if s.Name != phase.name || !s.StartTime.Equal(at) || s.EndTime.Sub(at) != phase.took {
-			t.Errorf("phase %d is %s, %v after the one before, of %v; want %s of %v", i, s.Name, s.StartTime.Sub(at), s.EndTime.Sub(at), phase.name, phase.took)
+			t.Errorf("phase %d is %s, starts %v after the previous one and takes %v; want %s taking %v", i, s.Name, s.StartTime.Sub(at), s.EndTime.Sub(at), phase.name, phase.took)
 		}
 		if s.SpanContext.TraceID() != root.SpanContext.TraceID() || s.Parent.SpanID() != root.SpanContext.SpanID() {
 			t.Errorf("%s is not the root's child", s.Name)
@@ -85,6 +85,6 @@ func TestAbandonedFailoverTraceEndsInCurrentPhase(t *testing.T) {
 		}
 	}
 	if d := spans[3].EndTime.Sub(spans[3].StartTime); d != 8*sec || !spans[4].EndTime.Equal(spans[3].EndTime) {
-		t.Errorf("the last phase took %v, want the 8 s until it was given up, and the root to end with it", d)
+		t.Errorf("the last phase took %v, want 8 s and the same end as the root", d)
 	}
 }

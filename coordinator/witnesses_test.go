@@ -24,30 +24,30 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 		node := fmt.Sprint("n", i)
 		chosen := chooseWitnesses(node, "zone0", 0, members, 15)
 		if len(chosen) != 15 {
-			t.Fatalf("%d are asked", len(chosen))
+			t.Fatalf("%d witnesses, want 15", len(chosen))
 		}
 		for _, m := range chosen {
 			if asked[m.Name]++; m.Meta.Zone == "zone0" || m.State != membership.Alive {
-				t.Errorf("%s is asked about %s", m.Name, node)
+				t.Errorf("%s was chosen as a witness for %s", m.Name, node)
 			}
 		}
 		if after := chooseWitnesses(node, "zone0", 0, slices.Delete(slices.Clone(members), 200, 201), 15); chosen[13].Name != "n200" && slices.Index(after, chosen[13]) < 12 {
-			t.Errorf("one member has left, and others are asked about %s", node)
+			t.Errorf("the witnesses for %s changed because one member left", node)
 		}
 		if next := chooseWitnesses(node, "zone0", 1, members, 15); slices.Equal(next, chosen) {
 			same++
 		}
 	}
 	if same > 10 { // two rounds may start at the same ring position by chance
-		t.Errorf("about %d of 100 the same are asked in the next turn", same)
+		t.Errorf("%d of 100 nodes get the same witnesses in the next turn", same)
 	}
 	for name, n := range asked {
 		if n > 50 {
-			t.Errorf("%s is asked about %d of 100", name, n)
+			t.Errorf("%s is a witness for %d of 100 nodes", name, n)
 		}
 	}
 	if all := chooseWitnesses("n0", "zone0", 0, members, 1000); len(all) != 298 {
-		t.Errorf("%d of 298 are asked", len(all))
+		t.Errorf("%d witnesses, want 298", len(all))
 	}
 }
 
@@ -56,7 +56,7 @@ func TestLocalMemberIsNoWitnessForRemoteNodes(t *testing.T) {
 	for guard, want := range map[string]int{"10.9.0.2:7704": 2, "10.9.0.1:7704": 3} {
 		members := []membership.Member{{Address: "10.9.0.1:7705"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
 		if got := independentMembers(members, guard, local); len(got) != want {
-			t.Errorf("about %s %d members are asked, want %d", guard, len(got), want)
+			t.Errorf("guard %s: %d possible witnesses, want %d", guard, len(got), want)
 		}
 	}
 }

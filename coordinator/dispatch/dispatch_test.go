@@ -202,11 +202,11 @@ func (a *agent) full() *agentv1.Assignments {
 		a.w.t.Fatalf("got %v, want all services", m)
 	}
 	if m := a.recv(); !m.GetConfigs().GetFull() {
-		a.w.t.Fatalf("got %v, want all that pods are made of", m)
+		a.w.t.Fatalf("got %v, want a full sync of ConfigMaps and Secrets", m)
 	}
 	set := a.recv().GetAssignments()
 	if !set.GetFull() {
-		a.w.t.Fatalf("got %v, want the full set", set)
+		a.w.t.Fatalf("got %v, want a full sync", set)
 	}
 	return set
 }
@@ -264,7 +264,7 @@ func TestChangedNodeInfoIsStored(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	if !a.recv().GetWelcome().GetTakesFacts() {
-		t.Fatal("welcome does not say that facts are taken")
+		t.Fatal("the welcome does not set takes_facts")
 	}
 	a.full()
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: &musterv1.NodeFacts{Address: "127.0.0.1", CannotStart: "no space left"}}})
@@ -317,11 +317,11 @@ func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	begun := time.Now()
 	w.connect(1).open()
 	if took := time.Since(begun); took < openSlotTimeout/2 {
-		t.Errorf("open after %v, want when the others have had their time, %v", took, openSlotTimeout)
+		t.Errorf("session opened after %v, want a wait for the slot timeout of %v", took, openSlotTimeout)
 	}
 	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each slot has its own timer
 		if time.Now().After(end) {
-			t.Fatalf("%d places are still taken", len(w.d.opening))
+			t.Fatalf("%d slots are still in use", len(w.d.opening))
 		}
 	}
 }
@@ -359,7 +359,7 @@ func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 		"an older epoch":     {spec.ReportedStatus{UID: "uid-web", Epoch: epoch - 1, Status: running}, false},
 		"another node's pod": {spec.ReportedStatus{UID: "uid-other", Epoch: theirs, Status: running}, false},
 		"no pod at all":      {spec.ReportedStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
-		"its own":            {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
+		"the node's own pod":            {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
 	} {
 		ack := a.report(&tc.held)
 		if got := len(ack.GetCommitted()) == 1; got != tc.committed || len(ack.GetNotYours()) == 1 == tc.committed {
@@ -384,7 +384,7 @@ func TestRepeatedStatusIsNotRewrittenAndStoppedIsFinal(t *testing.T) {
 	a.report(held)
 	before := w.cache.View().Revision()
 	if ack := a.report(held); len(ack.GetCommitted()) != 1 {
-		t.Errorf("said again: %v, want committed", ack)
+		t.Errorf("repeated status: %v, want committed", ack)
 	}
 	if after := w.cache.View().Revision(); after != before {
 		t.Errorf("an equal status was written: revision %d after %d", after, before)
@@ -398,7 +398,7 @@ func TestRepeatedStatusIsNotRewrittenAndStoppedIsFinal(t *testing.T) {
 		t.Errorf("stored %+v, %v after Stopped was followed by another status", rec.Value, err)
 	}
 	if again := w.connect(2).open(); len(again.GetAssignments()) != 0 {
-		t.Errorf("a pod that is stopped for good is assigned again: %v", again)
+		t.Errorf("a permanently stopped pod is assigned again: %v", again)
 	}
 }
 
@@ -407,7 +407,7 @@ func TestAnAgentIsToldWhichOfItsPodsHaveFinished(t *testing.T) {
 	epoch := w.bind("job", "node-1")
 	a := w.connect(1)
 	if set := a.open(); set.GetAssignments()[0].GetFinished() {
-		t.Error("a pod that nothing was said of is finished")
+		t.Error("a pod without a status is marked as finished")
 	}
 	held := &spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
 	a.report(held)
@@ -423,7 +423,7 @@ func TestAnAgentIsToldWhichOfItsPodsHaveFinished(t *testing.T) {
 	}
 	w.bind("job", "node-1")
 	if set := w.connect(3).open(); set.GetAssignments()[0].GetFinished() {
-		t.Error("it is finished under a newer epoch, too")
+		t.Error("the pod is still marked as finished in a newer epoch")
 	}
 }
 
@@ -433,10 +433,10 @@ func TestANewerSessionReplacesAnOlderOneAndAnOldNumberIsRefused(t *testing.T) {
 	old.open()
 	w.connect(4).open()
 	if _, err := old.stream.Recv(); err == nil {
-		t.Error("the older session goes on")
+		t.Error("the older session is still open")
 	}
 	if _, err := w.connect(4).stream.Recv(); err == nil {
-		t.Error("a session number was taken twice")
+		t.Error("a session number was accepted twice")
 	}
 }
 
@@ -480,7 +480,7 @@ func TestARenewalIsAcknowledgedOnlyOnceTheLeaseHasTakenIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := renew.Recv(); err == nil {
-		t.Errorf("acknowledged by %v, and the lease has refused it", m)
+		t.Errorf("got the acknowledgement %v although the lease refused the renewal", m)
 	}
 }
 
@@ -541,7 +541,7 @@ func TestResponseUsesSeparateStream(t *testing.T) {
 	a := w.connect(1)
 	a.open()
 	if err := w.d.Ask(t.Context(), "node-2", &agentv1.Ask{}, nil); !errors.Is(err, ErrNoSession) {
-		t.Errorf("ask a node without a session: %v, want ErrNoSession", err)
+		t.Errorf("request to a node without a session: %v, want ErrNoSession", err)
 	}
 	go func() {
 		id := a.recv().GetAsk().GetId()
@@ -575,10 +575,10 @@ func TestResponseUsesSeparateStream(t *testing.T) {
 		silent <- err
 	}()
 	if err := w.d.Ask(ctx, "node-1", &agentv1.Ask{Question: &agentv1.Ask_Logs{Logs: &agentv1.LogsAsk{}}}, func(*agentv1.AnswerRequest) error { return nil }); !errors.Is(err, context.Canceled) {
-		t.Errorf("given up: %v", err)
+		t.Errorf("canceled request: %v, want context.Canceled", err)
 	}
 	if err := <-silent; status.Code(err) != codes.Canceled {
-		t.Errorf("the silent answer ended with %v", err)
+		t.Errorf("the idle response stream ended with %v, want Canceled", err)
 	}
 	stream, err := w.client.Answer(t.Context())
 	if err != nil {
@@ -635,11 +635,11 @@ func TestExecUsesSeparateStream(t *testing.T) {
 	}
 	_ = wrong.Send(&agentv1.AnswerRequest{Id: <-ids, Answer: &agentv1.AnswerRequest_Data{Data: []byte("x")}})
 	if _, err := wrong.CloseAndRecv(); err == nil {
-		t.Error("a command was answered as a log is")
+		t.Error("an exec request accepted a response on the Answer stream")
 	}
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("given up: %v", err)
+		t.Errorf("canceled request: %v, want context.Canceled", err)
 	}
 }
 
@@ -721,11 +721,11 @@ func TestRequeuedStatusDoesNotReplaceNewerOne(t *testing.T) {
 		input, back pendingStatus
 		want        spec.Phase
 	}{
-		"a later word stays":                       {input(later, 1, false), input(earlier, 1, false), later},
-		"a later binding's word stays":             {input(later, 2, false), input(earlier, 1, true), later},
-		"Stopped is the last word of a binding":    {input(later, 1, false), input(earlier, 1, true), earlier},
+		"a newer status is kept":                       {input(later, 1, false), input(earlier, 1, false), later},
+		"the status of a newer binding is kept":             {input(later, 2, false), input(earlier, 1, true), later},
+		"Stopped is final for a binding":    {input(later, 1, false), input(earlier, 1, true), earlier},
 		"a status without a newer one is requeued": {pendingStatus{}, input(earlier, 1, false), earlier},
-		"a later Stopped stays":                    {input(later, 1, true), input(earlier, 1, false), later},
+		"a newer Stopped is kept":                    {input(later, 1, true), input(earlier, 1, false), later},
 	} {
 		q := newStatusQueue()
 		if tc.input.report != nil {
@@ -755,10 +755,10 @@ func TestPreviousNodeCannotDisplaceQueuedStatus(t *testing.T) {
 	say("node-2", has)
 	back := say("node-1", lost)
 	if len(back.out) != 1 || len((<-back.out).GetStatusAck().GetNotYours()) != 1 {
-		t.Error("who lost it is not told so")
+		t.Error("the previous node did not get not_yours")
 	}
 	if batch := d.statuses.of(spec.ObjectName{Namespace: "default", Name: "web"}).take(10); len(batch) != 1 || batch[0].report.Epoch != has {
-		t.Errorf("queued: %+v, want what was said for epoch %d", batch, has)
+		t.Errorf("queued %+v, want the status of epoch %d", batch, has)
 	}
 }
 
@@ -768,8 +768,8 @@ func TestStoppedIsAttributedToLatestSession(t *testing.T) {
 		return pendingStatus{name: spec.ObjectName{Name: "web"}, report: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}
 	}
 	for what, add := range map[string]func(q *statusQueue){
-		"said again":                func(q *statusQueue) { q.put(input(over, true)); q.put(input(now, true)) },
-		"could not be written once": func(q *statusQueue) { q.put(input(now, true)); q.putBack(input(over, true)) },
+		"reported again":                func(q *statusQueue) { q.put(input(over, true)); q.put(input(now, true)) },
+		"requeued after a failed write": func(q *statusQueue) { q.put(input(now, true)); q.putBack(input(over, true)) },
 	} {
 		q := newStatusQueue()
 		add(q)

@@ -88,7 +88,7 @@ func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
 	}
 	select {
 	case err := <-agent:
-		t.Errorf("an agent did not wait for a place: %v", err)
+		t.Errorf("an agent did not wait for a slot: %v", err)
 	case <-time.After(50 * time.Millisecond):
 	}
 	release()
@@ -97,7 +97,7 @@ func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
 	}
 	for end := time.Now().Add(10 * time.Second); len(server.unknownSlots) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d places are still taken", len(server.unknownSlots))
+			t.Fatalf("%d slots are still in use", len(server.unknownSlots))
 		}
 	}
 }
@@ -108,7 +108,7 @@ func (h *Handshakes) mustTake(t *testing.T, who string, client *tls.Config, want
 	begun := time.Now()
 	err := <-h.dial(t, client)
 	if took := time.Since(begun); err != nil || took != want {
-		t.Errorf("%s: in after %v, %v; want %v", who, took, err, want)
+		t.Errorf("%s: handshake took %v, error %v; want %v", who, took, err, want)
 	}
 	synctest.Wait()
 }
@@ -152,7 +152,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		server.mustTake(t, "an impostor with the certificate", impostor(agentTLS(node.CA, &public).ServerName), testMaxWait)
 
 		// The name crosses the network in plain text.
-		server.mustTake(t, "the first use of an overheard name", impostor(agent.ServerName), 0)
+		server.mustTake(t, "the first use of an intercepted name", impostor(agent.ServerName), 0)
 		server.mustTake(t, "the second use", impostor(agent.ServerName), testMaxWait)
 	})
 }

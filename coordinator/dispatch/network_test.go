@@ -53,7 +53,7 @@ func (a *agent) network() string {
 func (a *agent) expect(want string) {
 	a.w.t.Helper()
 	if got := a.network(); got != want {
-		a.w.t.Errorf("heard %s\nwant  %s", got, want)
+		a.w.t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
 

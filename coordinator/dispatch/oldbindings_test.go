@@ -18,7 +18,7 @@ func TestOldBindingEndsWithAgentReport(t *testing.T) {
 		w.put(k, &spec.Binding{UID: "uid-db", Node: "node-1", Class: spec.Fast, Instance: instance})
 		return k
 	}
-	unnamed, running, another := old(1, "i"), old(2, "i"), old(3, "the machine before")
+	unnamed, running, another := old(1, "i"), old(2, "i"), old(3, "previous machine")
 	left := func() (n int) {
 		for _, k := range []store.Key{unnamed, running, another} {
 			if w.cache.View().Lookup(k) != nil {
@@ -33,27 +33,27 @@ func TestOldBindingEndsWithAgentReport(t *testing.T) {
 			Complete: complete,
 		}}})
 		if ack := a.recv().GetStatusAck(); len(ack.GetNotYours()) != 1 {
-			t.Fatalf("got %v, want not yours", ack)
+			t.Fatalf("got %v, want not_yours", ack)
 		}
 	}
 	wait := func(want int, when string) {
 		t.Helper()
 		for end := time.Now().Add(10 * time.Second); left() != want; time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%d are left %s, want %d", left(), when, want)
+				t.Fatalf("%d old bindings are left %s, want %d", left(), when, want)
 			}
 		}
 	}
 	a := w.connect(1)
 	a.open()
 	say(a, false, false)
-	wait(3, "before the agent has named everything that it holds")
+	wait(3, "before the agent has reported all local pods")
 	say(a, false, true)
-	wait(2, "after it has: it still runs one, and can't speak for another data directory")
+	wait(2, "while one pod still runs and another belongs to a different data directory")
 	say(a, true, false)
-	wait(1, "after it has stopped that one")
+	wait(1, "after the running pod has stopped")
 	if w.cache.View().Lookup(another) == nil {
-		t.Error("the agent has ended what another data directory started")
+		t.Error("the agent's report deleted the old binding of another data directory")
 	}
 }
 

@@ -33,7 +33,7 @@ func TestPortForwardsDoNotBlockOtherRequests(t *testing.T) {
 		}
 	}
 	if _, _, err := a.add(s, nil, true); !errors.Is(err, ErrTooManyForwards) {
-		t.Errorf("one more connection: %v", err)
+		t.Errorf("connection over the limit: %v", err)
 	}
 	if _, _, err := a.add(&session{}, nil, true); err != nil {
 		t.Errorf("a connection on another node: %v", err)
@@ -44,6 +44,6 @@ func TestPortForwardsDoNotBlockOtherRequests(t *testing.T) {
 		}
 	}
 	if _, _, err := a.add(s, nil, false); !errors.Is(err, ErrTooManyAsks) {
-		t.Errorf("one more question: %v", err)
+		t.Errorf("request over the limit: %v", err)
 	}
 }

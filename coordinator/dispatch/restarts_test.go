@@ -59,12 +59,12 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	}
 	got := a.recv().GetRestartGuards().GetPods()
 	if len(got) != 1 || got[0].GetUid() != "uid-a" || !got[0].GetAllowed() || got[0].GetVersion() != 3 || got[0].GetReleaseAfter().AsDuration() != time.Minute {
-		t.Fatalf("guards %v, want a's", got)
+		t.Fatalf("permits %v, want the permit of pod a", got)
 	}
 	w.guards.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
 	w.d.Wake([]string{"node-1", "node-none"})
 	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetHolding() || got[0].GetVersion() != 4 {
-		t.Errorf("guards %v, want the change", got)
+		t.Errorf("permits %v, want the changed permit", got)
 	}
 	w.d.Wake([]string{"node-1"}) // nothing has changed, so this must not send a message
 	w.guards.set("uid-b", spec.RestartPermit{})
@@ -73,7 +73,7 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 		t.Errorf("delta %v, want b, guarded", d)
 	}
 	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 2 {
-		t.Errorf("guards %v, want all that there are", got)
+		t.Errorf("permits %v, want 2", got)
 	}
 }
 
@@ -88,13 +88,13 @@ func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	say(&agentv1.RestartWord{Uid: "uid-a", Epoch: 2, Version: 5, Held: true, RestartedAgo: durationpb.New(time.Second), Live: true})
 	want := spec.RestartReport{UID: "node-1/uid-a", Epoch: 2, Version: 5, Deferred: true, Restarted: true, Ago: time.Second, Live: true}
 	if got := <-w.guards.heard; got != want {
-		t.Errorf("heard %+v, want %+v", got, want)
+		t.Errorf("the limiter received %+v, want %+v", got, want)
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
 	if _, err := a.stream.Recv(); err == nil {
-		t.Error("a time before zero was taken")
+		t.Error("a negative duration was accepted")
 	}
 	if len(w.guards.heard) != 0 {
-		t.Error("it was handed on")
+		t.Error("the invalid report reached the limiter")
 	}
 }

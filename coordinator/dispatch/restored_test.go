@@ -66,14 +66,14 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	}}}})
 	set := a.full()
 	if len(set.GetAssignments()) != 1 || set.GetAssignments()[0].GetEpoch() != held || !set.GetSpareOthers() {
-		t.Fatalf("set %v, want what is held at epoch %d", set, held)
+		t.Fatalf("set %v, want the confirmed pod at epoch %d", set, held)
 	}
 	w.restored(false)
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || d.GetAssignments()[0].GetEpoch() != lost || d.GetSpareOthers() {
-		t.Errorf("delta %v, want the other at epoch %d", d, lost)
+		t.Errorf("delta %v, want the unconfirmed pod at epoch %d", d, lost)
 	}
 	if w.hello(2, 0, true).recv().GetWelcome().GetAskHoldings() {
-		t.Error("it is still asked when nothing waits any more")
+		t.Error("local pods are still requested after the restore window")
 	}
 }
 
@@ -83,7 +83,7 @@ func TestRestoreWindowAssignsNothingToAgentWithoutLocalPodList(t *testing.T) {
 	w.afterRestore()
 	a := w.hello(1, 0, false)
 	if a.recv().GetWelcome().GetAskHoldings() {
-		t.Fatal("it is asked")
+		t.Fatal("local pods are requested from an agent that cannot list them")
 	}
 	if set := a.full(); len(set.GetAssignments()) != 0 {
 		t.Errorf("set %v, want none", set)
@@ -118,6 +118,6 @@ func TestAgentOfNewerGenerationIsRejected(t *testing.T) {
 		t.Errorf("got %v, want FailedPrecondition", err)
 	}
 	if w.hello(2, 1, true).recv().GetWelcome() == nil {
-		t.Error("one of this generation is refused")
+		t.Error("an agent of the current generation is refused")
 	}
 }

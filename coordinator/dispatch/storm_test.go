@@ -132,7 +132,7 @@ func BenchmarkStorm(b *testing.B) {
 				for left := len(batch); left > 0; {
 					ack := (<-s.out).GetStatusAck()
 					if len(ack.GetNotYours()) > 0 {
-						b.Errorf("not its pods: %v", ack)
+						b.Errorf("statuses rejected as not_yours: %v", ack)
 						return
 					}
 					left -= len(ack.GetCommitted())

@@ -63,7 +63,7 @@ func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 				var ips []string
 				for _, e := range s.GetEndpoints() {
 					if !e.GetReady() || e.GetPod() != "" || e.GetNode() != "node-2" || len(e.GetPorts()) != 1 || e.GetPorts()[0].GetPort() != 8080 {
-						t.Errorf("told of %v", e)
+						t.Errorf("unexpected endpoint %v", e)
 					}
 					ips = append(ips, e.GetIp())
 				}
@@ -111,7 +111,7 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 	uses("there", "node-2", "Secret/db")
 	a := w.connect(1)
 	if a.recv().GetWelcome() == nil || !a.recv().GetServices().GetFull() {
-		t.Fatal("not welcome")
+		t.Fatal("want a welcome and a full sync of Services")
 	}
 	text := func(m *agentv1.Configs) string {
 		var parts []string
@@ -125,7 +125,7 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 		return strings.Join(parts, ", ")
 	}
 	if m := a.recv().GetConfigs(); !m.GetFull() || text(m) != "ConfigMap default/cfg 1" {
-		t.Fatalf("told of %q", text(m))
+		t.Fatalf("full sync contains %q", text(m))
 	}
 	if set := a.recv().GetAssignments(); !set.GetFull() || len(set.GetAssignments()) != 1 {
 		t.Fatalf("assigned %v", set)
@@ -133,18 +133,18 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 	w.put(key(store.ConfigMaps, "unused"), &spec.ConfigMap{Meta: meta("unused"), Data: map[string]string{"a": "2"}})
 	w.put(key(store.ConfigMaps, "cfg"), &spec.ConfigMap{Meta: meta("cfg"), Data: map[string]string{"a": "2"}})
 	if m := a.recv().GetConfigs(); m.GetFull() || text(m) != "ConfigMap default/cfg 2" {
-		t.Fatalf("told of %q after a change", text(m))
+		t.Fatalf("received %q after a change", text(m))
 	}
 	uses("more", "node-1", "Secret/db")
 	if m := a.recv().GetConfigs(); text(m) != "Secret default/db x" {
-		t.Fatalf("told of %q before a pod that uses more", text(m))
+		t.Fatalf("received %q before a pod that uses a Secret", text(m))
 	}
 	if set := a.recv().GetAssignments(); len(set.GetAssignments()) != 1 {
 		t.Fatalf("assigned %v", set)
 	}
 	w.put(key(store.ConfigMaps, "cfg"), nil)
 	if m := a.recv().GetConfigs(); text(m) != "no ConfigMap default/cfg" {
-		t.Fatalf("told of %q after a deletion", text(m))
+		t.Fatalf("received %q after a deletion", text(m))
 	}
 }
 

@@ -43,9 +43,9 @@ func TestUsageIsKeptByPodUntilSessionEnds(t *testing.T) {
 	handle := a.open().GetAssignments()[0].GetFirstProbeHandle()
 	of := spec.Usage{MicroCPU: 12_000, MemoryBytes: 5 << 20}
 	a.uses(wire.HandleUsage{Handle: handle, Usage: of}, wire.HandleUsage{Handle: handle + 99, Usage: of})
-	r := w.reported("after it was said", func(r *usage.Report) bool { return r != nil })
+	r := w.reported("after the first report", func(r *usage.Report) bool { return r != nil })
 	if len(r.Containers) != 1 || r.Container("uid-web", epoch, "c") != of || r.Machine.MicroCPU != 1000 || r.Agent != spec.UnknownUsage || r.Probes.Started != 7 || r.Probes.Late != 1 || r.Window != 10*time.Second {
-		t.Errorf("known is %+v", r)
+		t.Errorf("stored report: %+v", r)
 	}
 	b := w.connect(2)
 	b.open()

@@ -43,19 +43,19 @@ func TestCount(t *testing.T) {
 		want        spec.PodDisruptionBudgetStatus
 	}{
 		"a number":                    {number(2), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"a number counts the pods":    {number(2), nil, group(3, 3, 9), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"a share is rounded up":       {percent(50), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"a share of what is wanted":   {percent(50), nil, group(3, 3, 6), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 3, ExpectedPods: 6}},
-		"at most one":                 {nil, number(1), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"at most a share":             {nil, percent(34), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 1, DisruptionsAllowed: 2, ExpectedPods: 3}},
-		"more than there are":         {nil, number(5), group(3, 2, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DisruptionsAllowed: 2, ExpectedPods: 3}},
+		"absolute minAvailable":    {number(2), nil, group(3, 3, 9), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
+		"percentage is rounded up":       {percent(50), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
+		"percentage of the replicas":   {percent(50), nil, group(3, 3, 6), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 3, ExpectedPods: 6}},
+		"absolute maxUnavailable":                 {nil, number(1), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
+		"maxUnavailable in percent":             {nil, percent(34), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 1, DisruptionsAllowed: 2, ExpectedPods: 3}},
+		"maxUnavailable too large":         {nil, number(5), group(3, 2, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DisruptionsAllowed: 2, ExpectedPods: 3}},
 		"not enough are ready":        {number(2), nil, group(3, 1, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2, ExpectedPods: 3}},
 		"no pods":                     {nil, number(1), nil, spec.PodDisruptionBudgetStatus{}},
 		"a workload and bare pods":    {nil, number(1), append(group(3, 3, 3), group(2, 2, -1)...), spec.PodDisruptionBudgetStatus{CurrentHealthy: 5, DesiredHealthy: 4, DisruptionsAllowed: 1, ExpectedPods: 5}},
 		"one is being deleted":        {nil, number(1), with(group(3, 3, 3), func(p *Pod) { p.DeleteTime, p.Leaving = time.Unix(1, 0), true }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3}},
 		"a bare pod is being moved":   {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Leaving = true }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3}},
 		"a bare pod has finished":     {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Phase = spec.PhaseSucceeded }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
-		"one is of another namespace": {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Namespace = "other" }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
+		"one is in another namespace": {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Namespace = "other" }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
 		"one has other labels":        {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Labels = nil }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
 	} {
 		if got := Count(budget(c.least, c.most), c.pods); got != c.want {
@@ -78,14 +78,14 @@ func TestAllows(t *testing.T) {
 		st     spec.PodDisruptionBudgetStatus
 		want   bool
 	}{
-		"a ready pod while one may go":   {ready, "", spec.PodDisruptionBudgetStatus{DisruptionsAllowed: 1}, true},
-		"a ready pod while none may":     {ready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{}, false},
-		"one not ready, others suffice":  {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2}, true},
-		"one not ready, others don't":    {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, false},
-		"one not ready, whatever others": {unready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, true},
-		"one that has not run yet":       {Pod{Pod: &spec.Pod{}, Phase: spec.PhasePending}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
-		"one that has finished":          {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseFailed}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
-		"one that is leaving already":    {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning, Ready: true, Leaving: true}, "", spec.PodDisruptionBudgetStatus{}, true},
+		"ready, disruption allowed":   {ready, "", spec.PodDisruptionBudgetStatus{DisruptionsAllowed: 1}, true},
+		"ready, no disruption allowed":     {ready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{}, false},
+		"not ready, budget met":  {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2}, true},
+		"not ready, budget not met":    {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, false},
+		"not ready, AlwaysAllow": {unready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, true},
+		"pending":       {Pod{Pod: &spec.Pod{}, Phase: spec.PhasePending}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
+		"finished":          {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseFailed}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
+		"already leaving":    {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning, Ready: true, Leaving: true}, "", spec.PodDisruptionBudgetStatus{}, true},
 	} {
 		b := budget(number(2), nil)
 		b.Spec.UnhealthyPodPolicy = c.policy
@@ -167,7 +167,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				}
 				after := Count(b, pods)
 				if wasReady && int(after.CurrentHealthy)+lost-s.lost < int(before.DesiredHealthy) {
-					t.Fatalf("%d healthy after an eviction, and %d were lost since it was decided; %d must be", after.CurrentHealthy, lost-s.lost, before.DesiredHealthy)
+					t.Fatalf("%d healthy after an eviction, %d lost since the decision; want at least %d", after.CurrentHealthy, lost-s.lost, before.DesiredHealthy)
 				}
 			case 4:
 				fall(i)

@@ -42,7 +42,7 @@ func TestThreeCandidatesLeadOneAtATime(t *testing.T) {
 						leading++
 						turns[owner]++
 						if leading > 1 {
-							t.Errorf("%d lead at once", leading)
+							t.Errorf("%d leaders at the same time", leading)
 						}
 						mu.Unlock()
 						select {
@@ -134,7 +134,7 @@ func TestALoneCandidateTakesOverItsEarlierRunAtOnce(t *testing.T) {
 			return nil
 		})
 		if took != 0 {
-			t.Errorf("elected after %v, want at once", took)
+			t.Errorf("elected after %v, want no delay", took)
 		}
 	})
 }
@@ -185,14 +185,14 @@ func TestALeaderThatIsCutOffFromTheStoreStopsLeading(t *testing.T) {
 				})
 				time.Sleep(ttl + time.Second)
 				if !over.Load() {
-					t.Errorf("it leads still %v after the store fell silent", ttl+time.Second)
+					t.Errorf("still the leader %v after the store stopped responding", ttl+time.Second)
 				}
 				s.On(nil)
 				s.ReleaseWatches()
 				time.Sleep(time.Minute)
 				stop()
 				if ended < ttl/3 || ended > ttl+time.Second || terms < 2 {
-					t.Errorf("led on for %v without the store, %d terms; want at most %v, and another term after", ended, terms, ttl)
+					t.Errorf("stayed leader for %v without the store, %d terms; want at most %v, and then another term", ended, terms, ttl)
 				}
 			})
 		})
@@ -233,13 +233,13 @@ func TestResignationAllowsImmediateTakeover(t *testing.T) {
 		time.Sleep(10 * time.Hour) // both candidates keep their leases alive
 		select {
 		case <-elected:
-			t.Fatal("two lead at once")
+			t.Fatal("two leaders at the same time")
 		default:
 		}
 		stopped := time.Now()
 		first()
 		if took := (<-elected).Sub(stopped); took != 0 {
-			t.Errorf("the next one led after %v, want at once", took)
+			t.Errorf("the next leader was elected after %v, want no delay", took)
 		}
 	})
 }
@@ -292,7 +292,7 @@ func TestOwnStaleKeyIsRewrittenUnderNewLease(t *testing.T) {
 		time.Sleep(time.Minute)
 		stop()
 		if terms != 1 {
-			t.Errorf("%d terms, want 1: the old lease has nothing to do with it", terms)
+			t.Errorf("%d terms, want 1: the expiry of the old lease must not end the term", terms)
 		}
 	})
 }
@@ -448,7 +448,7 @@ func TestALeaseThatIsGoneEndsTheLeadershipThoughTheWatchIsStale(t *testing.T) {
 		s.ReleaseWatches()
 		stop()
 		if took := ended.Sub(gone); took < 0 || took > 20*time.Second {
-			t.Errorf("led on for %v, want until the next keep-alive, at most 20 s", took)
+			t.Errorf("stayed leader for %v, want at most 20 s (the next keep-alive)", took)
 		}
 	})
 }
@@ -489,7 +489,7 @@ func TestFailedCampaignLeaksNoLeaseAndLogsOnce(t *testing.T) {
 			t.Errorf("%d leases granted, %d revoked, led %v", granted, revoked, led)
 		}
 		if n := strings.Count(log.String(), "campaign failed"); n != 2 {
-			t.Errorf("%d warnings of two outages", n)
+			t.Errorf("%d warnings for two outages, want 2", n)
 		}
 	})
 }
@@ -500,7 +500,7 @@ func TestALeaderThatFailsEndsTheRun(t *testing.T) {
 		defer s.Close()
 		broken := errors.New("broken")
 		if err := New(Config{Owner: "c"}, s, quiet).Run(t.Context(), func(context.Context, Term) error { return broken }); !errors.Is(err, broken) {
-			t.Errorf("run: %v, want what lead returned", err)
+			t.Errorf("run: %v, want the error from lead", err)
 		}
 		if _, err := s.Get(t.Context(), Key); !errors.Is(err, store.ErrNotFound) {
 			t.Errorf("the key after the end: %v, want ErrNotFound", err)
@@ -519,7 +519,7 @@ func TestTheRunEndsWithTheStore(t *testing.T) {
 		begun := time.Now()
 		s.Close()
 		if err := <-done; !errors.Is(err, store.ErrClosed) || time.Since(begun) > 0 {
-			t.Errorf("run: %v after %v, want ErrClosed at once", err, time.Since(begun))
+			t.Errorf("run: %v after %v, want ErrClosed immediately", err, time.Since(begun))
 		}
 	})
 }

@@ -175,17 +175,17 @@ func TestWatchReportsOnlyChangedServices(t *testing.T) {
 	watch := w.table.Watch()
 	defer watch.Close()
 	if names, _ := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("a"), name("b")}) {
-		t.Errorf("it begins with %v", names)
+		t.Errorf("initial Services = %v, want a and b", names)
 	}
 	w.pod("p", map[string]string{"app": "b"})
 	w.report("p", w.bind("p", "n1"), "10.0.0.1", true, spec.PhaseRunning)
 	w.becomes("b", "10.0.0.1")
 	<-watch.C()
 	if names, revision := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("b")}) || revision == 0 {
-		t.Errorf("it hears of %v at %d", names, revision)
+		t.Errorf("changed Services = %v at revision %d, want b", names, revision)
 	}
 	if names, _ := watch.Take(); len(names) != 0 {
-		t.Errorf("it hears of %v again", names)
+		t.Errorf("%v reported twice", names)
 	}
 }
 

@@ -82,7 +82,7 @@ func TestEventsAreBatchedAndLatestVersionWins(t *testing.T) {
 		w.Write(event("e0", 2), event("last", 1), event("last", 2), event("last", 3))
 		run()
 		if len(s.sizes) != 2 || s.sizes[0] != store.MaxOps || s.sizes[1] != 3 {
-			t.Errorf("commits of %v", s.sizes)
+			t.Errorf("commit sizes: %v", s.sizes)
 		}
 		for name, want := range map[string]int32{"e0": 2, "e1": 1, "last": 3} {
 			if got, ok := stored(t, s, name); got != want {

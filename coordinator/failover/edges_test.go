@@ -14,13 +14,13 @@ func TestVerdictEdgeCases(t *testing.T) {
 		signs func(*Signals)
 		want  spec.Verdict
 	}{
-		{"a witness heard from the guard that nothing is left", func(s *Signals) {
+		{"the guard reports to a witness that nothing runs", func(s *Signals) {
 			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{silent, {Member: "w1", Guard: GuardNothingLeft}}
 		}, spec.VerdictLost},
-		{"silent to one of the two that answered", func(s *Signals) {
+		{"only one of two witnesses confirms", func(s *Signals) {
 			s.Connected, s.Guard, s.Responded, s.Witnesses = false, GuardSilent, 2, []Witness{silent}
 		}, spec.VerdictUnreachable},
-		{"a witness finds the port refused, others nothing", func(s *Signals) {
+		{"the guard's port refuses one witness", func(s *Signals) {
 			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{{Member: "w1", Guard: GuardRefused}}
 		}, spec.VerdictUnreachable},
 	} {
@@ -50,7 +50,7 @@ func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f.tick(time.Hour)
 	f.late, f.silent["n1"] = 0, true
 	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
-		t.Errorf("verdict %s: an hour's sleep is no hour's grace", f.node("n1").Stored)
+		t.Errorf("verdict %s, want Unreachable: past lag must not excuse later silence", f.node("n1").Stored)
 	}
 }
 
@@ -63,10 +63,10 @@ func TestFlappingPenaltyIsAtMostHalfAnHour(t *testing.T) {
 		f.tick(sec)
 	}
 	if f.pass(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
-		t.Error("let in too early")
+		t.Error("the flapping penalty ended too early")
 	}
 	if f.pass(2 * sec); f.plan.Flapping["n1"] {
-		t.Error("kept out for longer")
+		t.Error("the flapping penalty lasts too long")
 	}
 }
 
@@ -78,7 +78,7 @@ func TestResponseOfMachineConfirmsItsLoss(t *testing.T) {
 			f.cut(f.nodes[i].Node, g)
 		}
 		if p := f.tick(500 * ms); p.Frozen != "" || len(p.Evacuate) != 4 || p.MovesPerSecond == 0 {
-			t.Errorf("guard %d: frozen %q, leave %v, %d a second", g, p.Frozen, p.Evacuate, p.MovesPerSecond)
+			t.Errorf("guard %d: frozen %q, evacuate %v, %d per second", g, p.Frozen, p.Evacuate, p.MovesPerSecond)
 		}
 	}
 }
@@ -88,7 +88,7 @@ func TestAFreezeThawsWhenALostNodesMachineAnswers(t *testing.T) {
 	f.pass(2 * time.Minute)
 	f.node("n1").Guard = GuardAgentRuns // alive, but cut off from the coordinator
 	if p := f.tick(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
-		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", p.Frozen, p.Evacuate)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestResumeDisablesBreakerForOneMinute(t *testing.T) {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
 	if p := f.tick(500 * ms); p.Frozen != "" || len(p.Evacuate) != 8 {
-		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", p.Frozen, p.Evacuate)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	s := f.node("n1")
 	s.Guard = GuardAgentRuns
 	if f.pass(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
-		t.Errorf("%s, leave %v: its lease may live", s.Stored, f.plan.Evacuate)
+		t.Errorf("%s, evacuate %v, although the lease may still be valid", s.Stored, f.plan.Evacuate)
 	}
 	s.LeaseExpired = true
 	if f.tick(100 * ms); s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {

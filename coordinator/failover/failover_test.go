@@ -117,33 +117,33 @@ func TestVerdicts(t *testing.T) {
 		want   spec.Verdict
 		leaves string
 	}{
-		{"in time", func(*Signals) {}, 1500 * ms, spec.VerdictReady, ""},
-		{"in time, though dead to the gossip", func(s *Signals) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
+		{"on time", func(*Signals) {}, 1500 * ms, spec.VerdictReady, ""},
+		{"on time, but dead in gossip", func(s *Signals) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
 		{"late", func(*Signals) {}, 1700 * ms, spec.VerdictUnreachable, ""},
 		{"session down", down, 100 * ms, spec.VerdictUnreachable, ""},
 		{"session down, and no witness has responded yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
-		{"the guard says that the agent runs", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
-		{"so for longer than its lease", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
-		{"a witness hears the agent", func(s *Signals) {
+		{"the guard reports a running agent", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
+		{"running agent, lease expired", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
+		{"a witness reaches the agent", func(s *Signals) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", AgentAnswered: true})
 		}, 5 * sec, spec.VerdictUnreachable, ""},
-		{"the guard names a supervisor", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, 9 * sec, spec.VerdictAgentDown, ""},
-		{"a witness heard it from the guard", func(s *Signals) {
+		{"agent down, pods running", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, 9 * sec, spec.VerdictAgentDown, ""},
+		{"a witness reports that the agent is down", func(s *Signals) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", Guard: GuardAgentDown})
 		}, 9 * sec, spec.VerdictAgentDown, ""},
-		{"for longer than the grace", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, grace, spec.VerdictLost, "AgentDown"},
-		{"but it has announced to be back", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec }, grace, spec.VerdictAgentDown, ""},
-		{"the guard says that nothing is left", func(s *Signals) { s.Connected, s.Guard = false, GuardNothingLeft }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"the kernel refuses", func(s *Signals) { s.Connected, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"silent to two domains", func(s *Signals) { silentTo("a", "b")(s); s.Responded = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"silent to two of one domain, a third not heard yet", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 }, 500 * ms, spec.VerdictUnreachable, ""},
-		{"silent to all there are", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
-		{"silent to us, and no witness answers", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
-		{"silent to witnesses, but our own test is not done", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown }, 500 * ms, spec.VerdictUnreachable, ""},
-		{"dead to the gossip, and no witness answers", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent }, 5 * sec, spec.VerdictUnreachable, ""},
-		{"so for longer than its lease", func(s *Signals) {
+		{"agent down for longer than the grace", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, grace, spec.VerdictLost, "AgentDown"},
+		{"agent down for an announced restart", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec }, grace, spec.VerdictAgentDown, ""},
+		{"the guard reports that nothing runs", func(s *Signals) { s.Connected, s.Guard = false, GuardNothingLeft }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"connection refused", func(s *Signals) { s.Connected, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"witnesses in two zones confirm", func(s *Signals) { silentTo("a", "b")(s); s.Responded = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"two witnesses in one zone confirm, a third is pending", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 }, 500 * ms, spec.VerdictUnreachable, ""},
+		{"all witnesses confirm", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
+		{"no response from the guard or any witness", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
+		{"witnesses confirm before the leader's own check", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown }, 500 * ms, spec.VerdictUnreachable, ""},
+		{"dead in gossip, and no witness responds", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent }, 5 * sec, spec.VerdictUnreachable, ""},
+		{"dead in gossip, lease expired", func(s *Signals) {
 			s.Connected, s.Member, s.Guard, s.LeaseExpired = false, "dead", GuardSilent, true
 		}, 13 * sec, spec.VerdictLost, "Lost"},
 	} {
@@ -156,13 +156,13 @@ func TestVerdicts(t *testing.T) {
 				t.Errorf("verdict %s, want %s: %+v", got, c.want, p.Status["n1"])
 			}
 			if got := p.Evacuate["n1"]; got != c.leaves {
-				t.Errorf("leaves for %q, want %q", got, c.leaves)
+				t.Errorf("evacuation cause %q, want %q", got, c.leaves)
 			}
 			if (p.Check["n1"] > 0) != (c.want != spec.VerdictReady) {
-				t.Errorf("tests asked: %v", p.Check)
+				t.Errorf("requested checks: %v", p.Check)
 			}
 			if p.Recheck <= f.now || p.Recheck > f.now+sec {
-				t.Errorf("looks again after %v", p.Recheck-f.now)
+				t.Errorf("recheck after %v, want within 1 s", p.Recheck-f.now)
 			}
 		})
 	}
@@ -188,7 +188,7 @@ func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 		}
 		f.reconnect("n1")
 		if f.tick(100 * ms); f.node("n1").StoredNotReady || f.node("n1").Stored != spec.VerdictReady {
-			t.Errorf("back, yet %+v", f.node("n1"))
+			t.Errorf("after reconnecting: %+v", f.node("n1"))
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 	f.pass(3 * grace) // the lease has not expired yet
 	f.node("n1").Guard = GuardAgentDown
 	if f.pass(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
-		t.Errorf("within the grace: %s, pods leave %v", f.node("n1").Stored, f.plan.Evacuate)
+		t.Errorf("within the grace: %s, evacuate %v", f.node("n1").Stored, f.plan.Evacuate)
 	}
 	if f.pass(300 * ms); f.plan.Evacuate["n1"] == "" {
 		t.Errorf("after the grace: %s, and its pods stay", f.node("n1").Stored)
@@ -212,7 +212,7 @@ func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f.pass(NotReadyAfter + 100*ms)
 	f.node("n1").StoredNotReady = false // the write has failed
 	if f.tick(100 * ms); !f.node("n1").StoredNotReady {
-		t.Error("it is not written again")
+		t.Error("the failed write is not retried")
 	}
 }
 
@@ -222,16 +222,16 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	s.Member = "dead"
 	f.tick(100 * ms)
 	if s.StoredCause == "" {
-		t.Fatal("that the gossip calls a Ready node dead is not said")
+		t.Fatal("no warning for a Ready node that gossip reports as dead")
 	}
 	s.StoredCause = "" // the write has failed
 	if f.tick(100 * ms); s.StoredCause == "" {
-		t.Error("it is not written again")
+		t.Error("the failed write is not retried")
 	}
 	s.Member = "alive"
 	f.Tracker = Tracker{} // a restart of the coordinator
 	if f.tick(100 * ms); s.StoredCause != "" {
-		t.Errorf("it still says %q after a restart", s.StoredCause)
+		t.Errorf("the cause is still %q after a restart", s.StoredCause)
 	}
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
@@ -261,11 +261,11 @@ func TestLoopLagDoesNotMakeNodesLate(t *testing.T) {
 	f.silent["n1"], f.silent["n2"], f.silent["n3"] = true, true, true
 	f.late = 5 * sec
 	if f.tick(5 * sec); len(f.plan.Status) != 0 {
-		t.Errorf("after a sleep of its own: %+v", f.plan.Status)
+		t.Errorf("the leader's own lag changed statuses: %+v", f.plan.Status)
 	}
 	f.late = 0
 	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
-		t.Error("self-doubt has no end")
+		t.Error("the silent node does not become Unreachable after the lag")
 	}
 }
 
@@ -304,10 +304,10 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 		every       time.Duration
 		unreachable time.Duration // after the restart, 0 for never
 	}{
-		"all come back one by one":                {7, 7, 4 * sec, 0},
-		"one does not, and the others have":       {11, 10, 800 * ms, 8*sec + reconnectWait},
-		"there is too long a pause":               {10, 10, reconnectWait + 200*ms, reconnectWait},
-		"there is no end of those who still come": {40, 40, 4 * sec, maxReconnectWait},
+		"all reconnect one by one":                {7, 7, 4 * sec, 0},
+		"all but one reconnect":       {11, 10, 800 * ms, 8*sec + reconnectWait},
+		"the pause between reconnects is too long":               {10, 10, reconnectWait + 200*ms, reconnectWait},
+		"reconnects continue past the limit": {40, 40, 4 * sec, maxReconnectWait},
 		"running agents never reconnect":          {3, 0, sec, reconnectWait},
 	} {
 		f := newFleet(c.nodes, 1)
@@ -358,10 +358,10 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 		member   string
 		patient  time.Duration
 	}{
-		"others come":                      {2000, true, "alive", MaxRenewalAge + maxGrace},
-		"they are few":                     {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
+		"other nodes are reconnecting":                      {2000, true, "alive", MaxRenewalAge + maxGrace},
+		"small fleet":                     {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
 		"no more nodes reconnect":          {2000, false, "alive", MaxRenewalAge},
-		"the gossip knows that it is dead": {2000, true, "dead", MaxRenewalAge},
+		"dead in gossip": {2000, true, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -396,9 +396,9 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 		member string
 		after  time.Duration // time since the restart
 	}{
-		"one of thousands":                 {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
-		"one of a few":                     {20, "alive", MaxRenewalAge},
-		"the gossip knows that it is dead": {2000, "dead", MaxRenewalAge},
+		"large fleet":                 {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
+		"small fleet":                     {20, "alive", MaxRenewalAge},
+		"dead in gossip": {2000, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -412,7 +412,7 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 			}
 		}
 		if d := f.now - begun - c.after; d < 0 || d > 300*ms {
-			t.Errorf("%s: it was in doubt after %v, want %v", name, f.now-begun, c.after)
+			t.Errorf("%s: the node stopped being Ready after %v, want %v", name, f.now-begun, c.after)
 		}
 	}
 }
@@ -443,12 +443,12 @@ func TestInheritedVerdictMovesNoPodsUntilRechecked(t *testing.T) {
 	for _, g := range []GuardResult{GuardUnknown, GuardSilent} { // the witnesses have not answered
 		s.Guard, s.Member = g, "alive"
 		if f.pass(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
-			t.Errorf("guard %d: %s, not ready %v, leave %v", g, s.Stored, s.StoredNotReady, f.plan.Evacuate)
+			t.Errorf("guard %d: %s, not ready %v, evacuate %v", g, s.Stored, s.StoredNotReady, f.plan.Evacuate)
 		}
 	}
 	f.cut("n1", GuardSilent, "", "")
 	if f.tick(100 * ms); f.plan.Evacuate["n1"] == "" {
-		t.Error("confirmed, and nothing may leave")
+		t.Error("the loss is confirmed, but the node is not evacuated")
 	}
 }
 
@@ -457,7 +457,7 @@ func TestNodeWithoutPodsIsNotEvacuated(t *testing.T) {
 	f.node("n1").HasPods = false
 	f.cut("n1", GuardRefused)
 	if f.pass(sec); len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
-		t.Errorf("leave %v, counted %v", f.plan.Evacuate, f.Tracker.nodes["n1"].losses)
+		t.Errorf("evacuate %v, counted %v", f.plan.Evacuate, f.Tracker.nodes["n1"].losses)
 	}
 }
 
@@ -483,23 +483,23 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	lose()
 	lose()
 	if flaps() != 0 {
-		t.Fatal("after two losses")
+		t.Fatal("penalty after only two losses")
 	}
 	for _, want := range []time.Duration{2 * time.Minute, 4 * time.Minute} {
 		lose()
 		if got := flaps(); got < want-2*sec || got > want+2*sec {
-			t.Errorf("kept out for %v, want %v", got, want)
+			t.Errorf("penalty of %v, want %v", got, want)
 		}
 	}
 	f.pass(11 * time.Minute)
 	lose()
 	if flaps() != 0 {
-		t.Error("a first loss after a calm time")
+		t.Error("penalty for the first loss after a stable period")
 	}
 	lose()
 	lose()
 	if got := flaps(); got > minFlapPenalty+2*sec {
-		t.Errorf("kept out for %v: it was calm before", got)
+		t.Errorf("penalty of %v, want the minimum after a stable period", got)
 	}
 }
 
@@ -512,10 +512,10 @@ func TestFlappingPenaltyCountsFromReconnect(t *testing.T) {
 		f.tick(100 * ms)
 	}
 	if f.pass(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
-		t.Error("let in too early")
+		t.Error("the flapping penalty ended too early")
 	}
 	if f.pass(2 * sec); f.plan.Flapping["n1"] {
-		t.Error("kept out for longer")
+		t.Error("the flapping penalty lasts too long")
 	}
 }
 
@@ -578,13 +578,13 @@ func TestCircuitBreaker(t *testing.T) {
 				t.Fatalf("frozen %q", p.Frozen)
 			}
 			if c.frozen && (len(p.Evacuate) != 0 || !strings.Contains(p.Frozen, why)) {
-				t.Errorf("leave %v, because %q", p.Evacuate, p.Frozen)
+				t.Errorf("evacuate %v, because %q", p.Evacuate, p.Frozen)
 			}
 			if !c.frozen && len(p.Evacuate) != c.lost {
 				t.Errorf("leave %v", p.Evacuate)
 			}
 			if want := map[bool]int{true: f.free / 5}[c.paced]; p.MovesPerSecond != want {
-				t.Errorf("%d a second, want %d", p.MovesPerSecond, want)
+				t.Errorf("%d per second, want %d", p.MovesPerSecond, want)
 			}
 		})
 	}
@@ -635,7 +635,7 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five remaining nodes confirm
 	}
 	if f.tick(100 * ms); f.plan.Frozen == "" {
-		t.Error("two of five")
+		t.Error("not frozen although only two of five confirm")
 	}
 }
 
@@ -672,10 +672,10 @@ func freeze(t *testing.T) *fleet {
 func TestAFreezeOutlastsItsWindow(t *testing.T) {
 	f := freeze(t)
 	if f.pass(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.plan.Check["n1"] < 5 {
-		t.Errorf("%d are asked to confirm, want everybody", f.plan.Check["n1"])
+		t.Errorf("%d witnesses requested, want at least 5", f.plan.Check["n1"])
 	}
 }
 
@@ -684,7 +684,7 @@ func TestAFreezeThawsWhenEnoughAnswer(t *testing.T) {
 	f.pass(2 * time.Minute)
 	f.reconnect("n1")
 	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -694,7 +694,7 @@ func TestAFreezeThawsWhenTheLossIsConfirmed(t *testing.T) {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "", "")
 	}
 	if f.tick(100 * ms); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
-		t.Errorf("frozen %q, leave %v, %d a second", f.plan.Frozen, f.plan.Evacuate, f.plan.MovesPerSecond)
+		t.Errorf("frozen %q, evacuate %v, %d per second", f.plan.Frozen, f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
@@ -704,10 +704,10 @@ func TestResumeUnfreezesFailover(t *testing.T) {
 		t.Fatal("there was nothing to resume")
 	}
 	if f.pass(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.Resume(f.now) {
-		t.Error("resumed what was not frozen")
+		t.Error("Resume succeeded although failover was not frozen")
 	}
 }
 
@@ -727,12 +727,12 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 		f.pass(2 * time.Minute)
 	}
 	if again(); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.Resume(f.now)
 	f.tick(100 * ms)
 	if again(); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
-		t.Errorf("resumed, then frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("resumed, then frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -758,7 +758,7 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 	f.pass(12 * sec)
 	cut(true)
 	if f.pass(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -772,7 +772,7 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 	f.pass(2 * time.Minute)
 	confirm(f)
 	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
-		t.Errorf("after a long freeze %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
+		t.Errorf("after a long freeze: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.restart()
 	f.tick(0)
@@ -781,11 +781,11 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 		f.reconnect(f.nodes[i].Node)
 	}
 	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
-		t.Errorf("under another leader %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
+		t.Errorf("under a new leader: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.node("n1").HasPods, f.node("n2").HasPods = false, false
 	if f.pass(sec); len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
-		t.Errorf("in the end %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
+		t.Errorf("finally: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
@@ -808,7 +808,7 @@ func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 		thaws        bool
 	}{
 		{"a rack is cut off with the coordinator", 20, 0, false},
-		{"a third is", 63, 0, false},
+		{"a third is cut off with the coordinator", 63, 0, false},
 		{"the zone is lost, and half of the others do not reach the coordinator", 95, 95, true},
 	} {
 		f := newFleet(300, 1)
@@ -850,7 +850,7 @@ func TestBreakerCountsNodesUnreachableUnderPreviousLeader(t *testing.T) {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
 	if f.pass(5 * sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -861,7 +861,7 @@ func TestBreakerIgnoresOldLossesAndDeletedNodes(t *testing.T) {
 	f.pass(2 * time.Minute)
 	f.cut("n3", GuardSilent, "", "", "")
 	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
+		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.nodes = f.nodes[2:]
 	if f.tick(100 * ms); len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
@@ -872,7 +872,7 @@ func TestBreakerIgnoresOldLossesAndDeletedNodes(t *testing.T) {
 func TestTimingDescribesCurrentOutage(t *testing.T) {
 	f := newFleet(3, 1)
 	if _, _, _, ok := f.Timing("n1"); ok {
-		t.Error("of a Ready node")
+		t.Error("Timing returned values for a Ready node")
 	}
 	heard := f.now
 	f.cut("n1", GuardSilent)
@@ -882,7 +882,7 @@ func TestTimingDescribesCurrentOutage(t *testing.T) {
 	f.tick(300 * ms)
 	h, s, j, ok := f.Timing("n1")
 	if !ok || h != heard || s != heard+200*ms || j != heard+500*ms {
-		t.Errorf("heard %v, suspected %v, judged %v", h-heard, s-heard, j-heard)
+		t.Errorf("last seen %v, suspected %v, judged %v", h-heard, s-heard, j-heard)
 	}
 }
 
@@ -914,20 +914,20 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 			}
 			p := f.tick(time.Duration(rapid.IntRange(1, 4000).Draw(t, "ms")) * ms)
 			if p.Frozen != "" && len(p.Evacuate) > 0 {
-				t.Fatalf("%v leave while frozen", p.Evacuate)
+				t.Fatalf("%v evacuated while frozen", p.Evacuate)
 			}
 			for name := range p.Evacuate {
 				s := f.node(name)
 				heard := f.now - s.LastSeen
 				switch {
 				case !s.HasPods, s.Connected && heard <= MaxRenewalAge:
-					t.Fatalf("%s is left: %+v", name, s)
+					t.Fatalf("%s is evacuated: %+v", name, s)
 				case s.Guard == GuardAgentDown && len(s.Witnesses) == 0 && heard < grace:
-					t.Fatalf("%s is left within its grace: %+v", name, s)
+					t.Fatalf("%s is evacuated within the agent grace: %+v", name, s)
 				case s.Guard == GuardAgentRuns && !s.LeaseExpired:
-					t.Fatalf("%s is left though its agent runs under its lease: %+v", name, s)
+					t.Fatalf("%s is evacuated although its agent runs and its lease is valid: %+v", name, s)
 				case s.Guard == GuardUnknown && s.Stored != spec.VerdictLost:
-					t.Fatalf("%s is left untested: %+v", name, s)
+					t.Fatalf("%s is evacuated without a check: %+v", name, s)
 				}
 			}
 			for i := range f.nodes {
@@ -937,10 +937,10 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 			}
 			again := f.tick(0)
 			if len(again.Status) != 0 || !maps.Equal(again.Evacuate, p.Evacuate) || again.Frozen != p.Frozen {
-				t.Fatalf("a second look changes: %+v, then %+v", p, again)
+				t.Fatalf("a second Decide changed the plan from %+v to %+v", p, again)
 			}
 			if again.Recheck <= f.now {
-				t.Fatalf("looks again at once for ever")
+				t.Fatalf("Recheck is not in the future, which causes a busy loop")
 			}
 		}
 	})
@@ -956,7 +956,7 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 		f.silent[name] = true // its connection is not reset
 		f.pass(MaxRenewalAge + 100*ms)
 		if f.plan.Check[name] == 0 {
-			t.Fatal("not tested")
+			t.Fatal("the node is not checked")
 		}
 		var w []string
 		for i := range min(3, n-1) {
@@ -967,7 +967,7 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 		f.cut(name, GuardSilent, w...)
 		s.Connected, s.Member = up, "suspect"
 		if f.tick(800 * ms); f.plan.Evacuate[name] == "" {
-			t.Fatalf("not left: %+v", s)
+			t.Fatalf("the node is not evacuated: %+v", s)
 		}
 	})
 }

@@ -35,16 +35,16 @@ func TestAMoveIsRecordedByPhase(t *testing.T) {
 	old := *h
 	old.Epoch = 5
 	if m.Observe(111*sec, &old) || m.Observe(111*sec, nil) {
-		t.Error("the old instance's word counts")
+		t.Error("a missing or outdated status advanced the move")
 	}
 	m.Delivered = 111 * sec
 	notReady := *h
 	notReady.Status.Conditions = nil
 	if !m.Observe(112*sec, &notReady) || m.Observe(113*sec, &notReady) {
-		t.Error("running is seen once")
+		t.Error("a running pod must advance the move exactly once")
 	}
 	if !m.Observe(115*sec, h) {
-		t.Error("ready is not seen")
+		t.Error("a ready pod did not advance the move")
 	}
 	r := m.Record()
 	if got := r.Phases; got.Deliver != sec || got.Start != sec || got.Ready != 3*sec {

@@ -175,7 +175,7 @@ func (w *network) test(i int, now time.Duration) {
 // outage cuts the coordinator off from some nodes, and lets them come back one by one.
 func (w *network) outage(t *rapid.T, check func()) {
 	tcp, udp, guard := false, false, false
-	switch rapid.SampledFrom([]string{"all", "all", "gossip", "tcp", "sessions", "suspended", "restarted"}).Draw(t, "what is away") {
+	switch rapid.SampledFrom([]string{"all", "all", "gossip", "tcp", "sessions", "suspended", "restarted"}).Draw(t, "kind of outage") {
 	case "gossip":
 		tcp, guard = true, true
 	case "tcp":
@@ -244,11 +244,11 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 		})
 		check := func() {
 			if len(w.plan.Evacuate)+len(w.plan.Flapping) > 0 {
-				t.Fatalf("at %v pods leave %v, flapping %v: %+v", w.now, w.plan.Evacuate, w.plan.Flapping, w.nodes)
+				t.Fatalf("at %v evacuate %v, flapping %v: %+v", w.now, w.plan.Evacuate, w.plan.Flapping, w.nodes)
 			}
 			for i := range w.nodes {
 				if s := &w.nodes[i]; s.Stored == spec.VerdictLost {
-					t.Fatalf("at %v: lost is %+v", w.now, s)
+					t.Fatalf("at %v: node is Lost: %+v", w.now, s)
 				}
 			}
 		}
@@ -262,7 +262,7 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 		w.run(10 * sec)
 		for i := range w.nodes {
 			if s := &w.nodes[i]; s.Stored != spec.VerdictReady || s.StoredNotReady || w.plan.Frozen != "" {
-				t.Fatalf("after it %s is %s, frozen %q", s.Node, s.Stored, w.plan.Frozen)
+				t.Fatalf("after the outage %s is %s, frozen %q", s.Node, s.Stored, w.plan.Frozen)
 			}
 		}
 	})
@@ -299,7 +299,7 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 			}
 			p := f.pass(time.Minute)
 			if len(p.Evacuate) != c.leave || !strings.Contains(p.Frozen, c.why) || (p.Frozen == "") != (c.why == "") {
-				t.Errorf("pods leave %v, frozen %q; want %d and %q", p.Evacuate, p.Frozen, c.leave, c.why)
+				t.Errorf("evacuate %v, frozen %q; want %d and %q", p.Evacuate, p.Frozen, c.leave, c.why)
 			}
 			if c.why == "" {
 				return
@@ -308,7 +308,7 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 				t.Fatal("there is nothing to resume")
 			}
 			if p = f.pass(2 * time.Minute); len(p.Evacuate) != len(c.signs) || p.Frozen != "" {
-				t.Errorf("after Resume pods leave %v, frozen %q", p.Evacuate, p.Frozen)
+				t.Errorf("after Resume evacuate %v, frozen %q", p.Evacuate, p.Frozen)
 			}
 		})
 	}
@@ -339,9 +339,9 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 		before func(w *network)
 		within time.Duration // counted from the node's failure or from the end of the outage
 	}{
-		{"there was none", func(*network) {}, 2500 * ms},
-		{"it dies after one of 30 s", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},
-		{"it dies after three in a row", func(w *network) {
+		{"no outage", func(*network) {}, 2500 * ms},
+		{"node dies after a 30 s outage", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},
+		{"node dies after three outages", func(w *network) {
 			for range 3 {
 				all(w, false)
 				w.run(8 * sec)
@@ -349,8 +349,8 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 				w.run(4 * sec)
 			}
 		}, 2500 * ms},
-		{"it dies during one", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) }, reconnectWait},
-		{"it dies with the network", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
+		{"node dies during an outage", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) }, reconnectWait},
+		{"node dies when the outage starts", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
 	} {
 		for _, local := range []int{0, 1} {
 			w := newNetwork(6, local, 1, func(limit time.Duration) time.Duration { return limit / 10 / (100 * ms) * 100 * ms })
@@ -361,7 +361,7 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 				w.step(100 * ms)
 			}
 			if took := w.now - begun; took > c.within || len(w.plan.Evacuate) != 1 {
-				t.Errorf("%s: found after %v, want %v; pods leave %v", c.name, took, c.within, w.plan.Evacuate)
+				t.Errorf("%s: found after %v, want %v; evacuate %v", c.name, took, c.within, w.plan.Evacuate)
 			}
 		}
 	}

@@ -65,7 +65,7 @@ func TestLookupPodJoinsItsRecords(t *testing.T) {
 	}
 	rev := w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	if p := w.pod(); p.PodRevision != rev || p.Revision != rev || p.Node() != "" || p.Stopped() || p.Epoch != 0 {
-		t.Errorf("bound nowhere: %+v", p)
+		t.Errorf("unbound pod: %+v", p)
 	}
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
 	stop := w.put(store.StopKey(name), &spec.Stop{Epoch: epoch, Reason: "move"})
@@ -90,7 +90,7 @@ func TestIgnoresRecordsOfOtherBindingsAndPods(t *testing.T) {
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: old, Stopped: true})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n2"})
 	if p := w.pod(); p.Stop != nil || p.Stopped() || p.Current() != nil || p.Reported == nil {
-		t.Errorf("an older binding's end ends this one: %+v", p)
+		t.Errorf("the records of an older binding affect the current one: %+v", p)
 	}
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "older", Epoch: old})
 	if p := w.pod(); p.Reported != nil {
@@ -129,7 +129,7 @@ func TestPodStatusReflectsNodeVerdict(t *testing.T) {
 	}
 	w.put(store.Key{Family: store.NodeStatus, Name: "n2"}, &spec.NodeStatus{PodsNotReady: true})
 	if !ready() {
-		t.Error("another node's verdict counts")
+		t.Error("the verdict of another node affects the pod")
 	}
 	w.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{PodsNotReady: true})
 	if ready() {
@@ -143,7 +143,7 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 	w.put(key(store.NodeStatus, "ghost"), &spec.NodeStatus{})
 	lease := w.put(key(store.NodeLeases, "ghost"), &spec.NodeLease{})
 	if n, ok := LookupNode(w.cache.View(), "ghost"); ok || n.LeaseRevision != lease {
-		t.Errorf("%+v, %v: a lease alone is no node, and is still seen", n, ok)
+		t.Errorf("got %+v, %v; want the lease, and false because a lease alone is not a node", n, ok)
 	}
 	w.put(key(store.NodeFacts, "n2"), &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
 	user := w.put(key(store.Nodes, "n2"), &spec.Node{Meta: spec.Meta{Name: "n2", Labels: map[string]string{"zone": "b"}}})
@@ -155,10 +155,10 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 	}
 	n := nodes[1]
 	if m := n.Meta(); m.Labels["os"] != "linux" || m.Labels["zone"] != "b" || m.Revision != last || n.UserRevision != user {
-		t.Errorf("%+v: the user's labels are above the agent's", m)
+		t.Errorf("got %+v; the user's labels must override the agent's", m)
 	}
 	if n.Info.Labels["zone"] != "a" || len(n.User.Labels) != 1 {
-		t.Error("what is stored was changed")
+		t.Error("the stored record was modified")
 	}
 }
 

@@ -54,7 +54,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			pods, all := Pods(v), Nodes(v)
 			changed := s.Update(v)
 			if want := !reflect.DeepEqual(pods, wasPods) || !reflect.DeepEqual(all, wasNodes); want && !changed {
-				r.Fatal("it has not noticed that something has changed")
+				r.Fatal("Update did not report a change")
 			}
 			if seen := values(s.Pods); !reflect.DeepEqual(seen, pods) {
 				r.Fatalf("seen:\n%+v\nthere:\n%+v", seen, pods)
@@ -72,7 +72,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			for node, held := range s.ByNode {
 				for _, p := range held {
 					if s.Pod(p.Key()) != p {
-						r.Fatalf("%s on %s is not the pod that is shown", p.Key(), node)
+						r.Fatalf("%s on %s points to a stale pod", p.Key(), node)
 					}
 				}
 			}
@@ -103,12 +103,12 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			}
 			for _, p := range s.Pods {
 				if (p.Binding == nil || p.Deleting() || p.Stopped() || evacuating[p.Node()] != "") && !slices.Contains(unsettled, p) {
-					r.Fatalf("pod %s is not among those that are unsettled", p.Key())
+					r.Fatalf("pod %s is missing from the unsettled pods", p.Key())
 				}
 			}
 			for _, p := range unsettled {
 				if s.Pod(p.Key()) != p {
-					r.Fatalf("pod %s is unsettled and not there", p.Key())
+					r.Fatalf("unsettled pod %s is not in the index", p.Key())
 				}
 			}
 			for i := range pods {
@@ -117,12 +117,12 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				}
 			}
 			if got := s.Pod(spec.ObjectName{Namespace: "a", Name: "z"}); got != nil {
-				r.Fatalf("a pod that is not there is %+v", got)
+				r.Fatalf("lookup of a missing pod returned %+v", got)
 			}
 			clear(s.DirtyOwners)
 			clear(s.DirtyNodes)
 			if s.Update(v) {
-				r.Fatal("the same view has changed")
+				r.Fatal("Update reported a change for the same view")
 			}
 		}
 	})
@@ -190,7 +190,7 @@ func BenchmarkUpdate(b *testing.B) {
 			s.Update(after)
 		}
 	})
-	b.Run("come and gone", func(b *testing.B) {
+	b.Run("add and remove", func(b *testing.B) {
 		for b.Loop() {
 			s.View = after
 			s.Update(more)

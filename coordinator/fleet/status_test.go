@@ -35,11 +35,11 @@ func TestStatusIsTheAgentsReport(t *testing.T) {
 func TestStatusOfOtherBindingsIsIgnored(t *testing.T) {
 	p, b, h := readyPod()
 	other := *h
-	other.UID = "of a pod that had the name before"
+	other.UID = "earlier-pod"
 	for name, s := range map[string]spec.PodStatus{
 		"an older epoch":     statusOf(p, b, 9, h, nil),
 		"another pod's":      statusOf(p, b, 7, &other, nil),
-		"nothing said yet":   statusOf(p, b, 7, nil, nil),
+		"no report yet":   statusOf(p, b, 7, nil, nil),
 		"not bound any more": statusOf(p, nil, 0, h, nil),
 	} {
 		if s.Phase != spec.PhasePending || s.Ready() || s.PodIP != "" || s.Containers[0].State.Waiting == nil {
@@ -47,7 +47,7 @@ func TestStatusOfOtherBindingsIsIgnored(t *testing.T) {
 		}
 	}
 	if s := statusOf(p, b, 9, h, nil); s.Containers[0].Restarts != 4 {
-		t.Errorf("restarts %d: they go on where it runs next", s.Containers[0].Restarts)
+		t.Errorf("restarts = %d, want 4 from the previous binding", s.Containers[0].Restarts)
 	}
 	if s := statusOf(p, b, 9, &other, nil); s.Containers[0].Restarts != 0 {
 		t.Errorf("restarts %d of another pod", s.Containers[0].Restarts)
@@ -75,11 +75,11 @@ func TestPodsOnUnreachableNodeAreNotReady(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	if !h.Status.Ready() || !h.Status.Containers[0].Ready {
-		t.Error("what is stored was changed")
+		t.Error("the stored record was modified")
 	}
 	h.Status.Phase = spec.PhaseSucceeded
 	if s := statusOf(p, b, 7, h, node); !s.Ready() {
-		t.Error("a finished pod is touched by its node's loss")
+		t.Error("the loss of its node changed the status of a finished pod")
 	}
 }
 

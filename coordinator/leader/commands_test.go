@@ -21,7 +21,7 @@ func TestAnEvictedPodIsStoppedInOneTransactionWithItsBudgetAndStartsElsewhere(t 
 		state := func(n int64) store.Write { return store.Write{Key: key, Value: &spec.BudgetState{Evictions: n}} }
 		err := w.leader.Evict(w.t.Context(), p, store.Txn{If: []store.Cond{{Key: key, Revision: 1}}, Then: []store.Write{state(1)}})
 		if !errors.Is(err, store.ErrConflict) || w.getPod("web").Stop != nil {
-			t.Fatalf("on a state that has changed: %v, stop %v", err, w.getPod("web").Stop)
+			t.Fatalf("eviction with a stale budget state: %v, stop %v", err, w.getPod("web").Stop)
 		}
 		if err := w.leader.Evict(w.t.Context(), p, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Write{state(1)}}); err != nil {
 			t.Fatal(err)
@@ -42,7 +42,7 @@ func TestExplainMoveReportsThatNoOtherNodeFits(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.pod("web", spec.Fast)
 		if why := w.leader.ExplainMove(w.getPod("web")); why == "" {
-			t.Error("there is one node, and a place on another")
+			t.Error("ExplainMove found a target although there is no other node")
 		}
 	})
 }

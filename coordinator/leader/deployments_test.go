@@ -88,7 +88,7 @@ func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if _, now := progressing(); now != rev {
-			t.Error("told again")
+			t.Error("the status was written again")
 		}
 	})
 }
@@ -114,7 +114,7 @@ func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 		}
 		pass(10 * time.Second)
 		if len(made) != 7+8+9 {
-			t.Errorf("%d pods were made, want 24", len(made))
+			t.Errorf("%d pods were created, want 24", len(made))
 		}
 		on := map[string]int{}
 		for rec := range w.list(store.Bindings) {

@@ -123,7 +123,7 @@ type leaderStore struct {
 func (l leaderStore) check(txns ...store.Txn) {
 	for _, txn := range txns {
 		if !slices.ContainsFunc(txn.If, func(c store.Cond) bool { return c.Key == election.Key && c.Revision != 0 }) {
-			l.t.Errorf("the leader writes without the condition that it leads: %+v", txn.Then)
+			l.t.Errorf("write without the leadership condition: %+v", txn.Then)
 		}
 	}
 }
@@ -293,7 +293,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 			return w.looks.Load() - before
 		}
 		if n := looks(time.Minute); n < 5 || n > 7 {
-			t.Errorf("it looks %d times a minute", n)
+			t.Errorf("%d passes per minute, want about 6", n)
 		}
 		time.Sleep(3 * time.Second) // stop between two periodic passes
 		w.leader.wake.Notify()
@@ -302,7 +302,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		}
 		w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1"}})
 		if n := looks(100 * time.Millisecond); n != 1 {
-			t.Errorf("it looks %d times after a change", n)
+			t.Errorf("%d passes after a change, want 1", n)
 		}
 	})
 }
@@ -324,7 +324,7 @@ func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if len(w.moved) != 1 || w.moved[0].From != from || w.moved[0].Phases.Detect < 0 || w.moved[0].Phases.Ready < 0 || w.moved[0].Phases.Fence != 0 {
-			t.Errorf("failovers %+v, want one with every phase, the fence's 0", w.moved)
+			t.Errorf("failovers %+v, want one with all phases and no fence wait", w.moved)
 		}
 	})
 }
@@ -364,7 +364,7 @@ func TestAMoveIsTracedOnceWhenItHasFinishedOrIsGivenUp(t *testing.T) {
 		}
 	})
 	if got := w.ended[len(w.ended)-1]; len(w.ended) != 4 || got != "open unled start" {
-		t.Errorf("ended: %v, want last what the leader left open", w.ended)
+		t.Errorf("ended: %v, want the unfinished move last", w.ended)
 	}
 }
 
@@ -381,7 +381,7 @@ func TestFencedPodMovesOnlyAfterUnchangedSealedLeaseExpires(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		if got := w.getPod("db").Node(); got != from {
-			t.Fatalf("on %s though the lease's owner has not sealed it", got)
+			t.Fatalf("moved to %s before the grantor sealed the lease", got)
 		}
 		sealed := *l
 		sealed.State, sealed.Remaining = spec.LeaseSealed, 4*time.Second
@@ -436,7 +436,7 @@ func TestExpiredLeaseDoesNotCauseBusyLoop(t *testing.T) {
 		before := w.looks.Load()
 		time.Sleep(10 * time.Second)
 		if n := w.looks.Load() - before; n > 100 {
-			t.Errorf("it looks %d times in 10 s", n)
+			t.Errorf("%d passes in 10 s, want at most 100", n)
 		}
 	})
 }
@@ -452,7 +452,7 @@ func TestStayPodWaitsForUser(t *testing.T) {
 			t.Fatalf("moved to %s by itself", got)
 		}
 		if err := w.leader.Move(t.Context(), name, false); err == nil {
-			t.Error("moved without anybody accepting the risk")
+			t.Error("moved without accepting the risk")
 		}
 		if err := w.leader.Move(t.Context(), name, true); err != nil {
 			t.Fatal(err)
@@ -473,7 +473,7 @@ func TestDeletedPodIsRemovedAfterItsAgentStopsIt(t *testing.T) {
 		w.put(store.PodKey(p.Key()), del)
 		time.Sleep(10 * time.Second)
 		if w.getPod("web").Pod == nil {
-			t.Fatal("gone before its agent has said Stopped")
+			t.Fatal("the pod was removed before its agent reported Stopped")
 		}
 		w.reportReady("web", true)
 		if p := w.getPod("web"); p.Pod != nil || w.cache.View().Len(store.Bindings)+w.cache.View().Len(store.PodStatuses) != 0 {
@@ -491,7 +491,7 @@ func TestFinishedPodOnLostNodeCanBeDeleted(t *testing.T) {
 			w.kill(p.Node())
 			time.Sleep(10 * time.Second)
 			if got := w.getPod("job"); got.Epoch != p.Epoch {
-				t.Fatal("what has finished was moved")
+				t.Fatal("a finished pod was moved")
 			}
 			del := p.Pod.Clone()
 			del.DeleteTime = time.Now()
@@ -514,12 +514,12 @@ func TestAMovedPodIsStoppedFirstAndStartsElsewhere(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		if got := w.getPod("web"); got.Stop == nil || got.Epoch != p.Epoch {
-			t.Fatalf("stop %v, epoch %d; want its agent asked, and the binding as it was", got.Stop, got.Epoch)
+			t.Fatalf("stop %v, epoch %d; want a stop request and an unchanged binding", got.Stop, got.Epoch)
 		}
 		w.reportReady("web", true)
 		time.Sleep(time.Second)
 		if got := w.getPod("web"); got.Node() == p.Node() || got.Node() == "" || got.Epoch <= p.Epoch {
-			t.Errorf("on %q under epoch %d, stop %v; want elsewhere, above %d, none", got.Node(), got.Epoch, got.Stop, p.Epoch)
+			t.Errorf("on %q at epoch %d, stop %v; want another node and an epoch above %d", got.Node(), got.Epoch, got.Stop, p.Epoch)
 		}
 	})
 }
@@ -538,7 +538,7 @@ func TestMoveDoesNotRerunFinishedPod(t *testing.T) {
 			t.Errorf("it is bound under epoch %d, want %d; its stop is %v", got.Epoch, p.Epoch, got.Stop)
 		}
 		if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrFinished) {
-			t.Errorf("to move it brings %v, want %v", err, ErrFinished)
+			t.Errorf("Move returned %v, want %v", err, ErrFinished)
 		}
 	})
 }
@@ -546,7 +546,7 @@ func TestMoveDoesNotRerunFinishedPod(t *testing.T) {
 func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 	for what, end := range map[string]func(w *world){
 		"it finished first":        func(w *world) { w.finish("job", true) },
-		"it had no place to go to": func(w *world) { w.reportReady("job", true) },
+		"it fit on no other node": func(w *world) { w.reportReady("job", true) },
 	} {
 		t.Run(what, func(t *testing.T) {
 			lead(t, 1, func(w *world) {
@@ -636,7 +636,7 @@ func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			if n := w.asked() - before; n > checksPerSecond+checkBurst || second > 0 && n > checksPerSecond+100 || n < checksPerSecond-100 {
-				t.Errorf("%d tests in second %d", n, second)
+				t.Errorf("%d checks in second %d", n, second)
 			}
 		}
 		w.mu.Lock()
@@ -647,7 +647,7 @@ func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 			least, most = min(least, n), max(most, n)
 		}
 		if least < 3 || most-least > 2 {
-			t.Errorf("one was tested %d times, another one %d times", least, most)
+			t.Errorf("checks per node range from %d to %d", least, most)
 		}
 	})
 }
@@ -669,7 +669,7 @@ func TestOldestFailoverRecordsArePruned(t *testing.T) {
 		}
 		for name, want := range map[string]bool{"old-0": true, "old-1": false, "old-2": false, "old-3": true, "new-0": true, "new-1": true} {
 			if _, _, ok := store.Get[*spec.Failover](v, key(name)); ok != want {
-				t.Errorf("%s is there: %v", name, ok)
+				t.Errorf("record %s exists: %v", name, ok)
 			}
 		}
 	})
@@ -798,7 +798,7 @@ func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 			w.mu.Unlock()
 			time.Sleep(3 * time.Second)
 			if n, _ := fleet.LookupNode(w.cache.View(), "n0"); n.Verdict() != step.want {
-				w.t.Errorf("%v answer: the node is %s, want %s", step.answer, n.Verdict(), step.want)
+				w.t.Errorf("responses from %v: the node is %s, want %s", step.answer, n.Verdict(), step.want)
 			}
 		}
 	})

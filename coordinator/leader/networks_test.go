@@ -57,7 +57,7 @@ func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 		w.put(infoKey("b"), &spec.NodeInfo{GuardAddress: "b", MaxPods: 10, Network: spec.NetworkNone})
 		time.Sleep(time.Minute)
 		if got := cidrs(w.cache.View()); !maps.Equal(got, want) {
-			t.Errorf("networks %v, want %v: a node keeps what it has", got, want)
+			t.Errorf("networks %v, want %v: a node must keep its CIDR", got, want)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 		time.Sleep(time.Minute)
 		told := slices.DeleteFunc(slices.Clone(w.events()), func(s string) bool { return !strings.HasPrefix(s, "PodCIDRsExhausted") })
 		if len(told) != 1 || !strings.Contains(told[0], "node n4: every /24 of 10.77.0.0/22 is taken") {
-			t.Errorf("told %q, want one that names n4", told)
+			t.Errorf("events %q, want one that names n4", told)
 		}
 		w.pod("late", spec.Fast)
 		if why := w.leader.Explain(w.getPod("late").Pod); why != "" {
@@ -83,7 +83,7 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		if got := cidrs(w.cache.View())["n4"]; got != "10.77.1.0/24" {
-			t.Errorf("n4 has %q, want what n1 had", got)
+			t.Errorf("n4 has %q, want the former CIDR of n1", got)
 		}
 	})
 }

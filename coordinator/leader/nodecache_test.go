@@ -74,7 +74,7 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 				onNodes -= len(n.Bound)
 			}
 			if onNodes != 0 {
-				r.Fatalf("%d pods that hold a place more than the scene has", onNodes)
+				r.Fatalf("the number of bound pods differs from the node cache by %d", onNodes)
 			}
 		}
 	})

@@ -39,14 +39,14 @@ func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 		leaves  string // the step after which the pod moves
 	}{
 		{spec.Fast, spec.Fast, "none"},
-		{spec.Fast, spec.Fenced, "a person's"},
-		{spec.Fast, spec.Stay, "a person's"},
-		{spec.Fenced, spec.Fast, "the lease's"},
-		{spec.Fenced, spec.Fenced, "the lease's"},
-		{spec.Fenced, spec.Stay, "a person's"},
+		{spec.Fast, spec.Fenced, "accept-risk"},
+		{spec.Fast, spec.Stay, "accept-risk"},
+		{spec.Fenced, spec.Fast, "lease expiry"},
+		{spec.Fenced, spec.Fenced, "lease expiry"},
+		{spec.Fenced, spec.Stay, "accept-risk"},
 		{spec.Stay, spec.Fast, "none"},
-		{spec.Stay, spec.Fenced, "a person's"},
-		{spec.Stay, spec.Stay, "a person's"},
+		{spec.Stay, spec.Fenced, "accept-risk"},
+		{spec.Stay, spec.Stay, "accept-risk"},
 	} {
 		t.Run(string(c.was+" to "+c.is), func(t *testing.T) {
 			lead(t, 2, func(w *world) {
@@ -58,11 +58,11 @@ func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				after := "none"
 				if w.getPod("db").Epoch == p.Epoch {
-					after = "the lease's"
+					after = "lease expiry"
 					w.sealed(p.Node())
 				}
 				if w.getPod("db").Epoch == p.Epoch {
-					after = "a person's"
+					after = "accept-risk"
 					if told := strings.Join(w.events(), "\n"); !strings.Contains(told, "muster move db --accept-risk") {
 						t.Errorf("no event says what to do:\n%s", told)
 					}
@@ -76,7 +76,7 @@ func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 				}
 				got := w.getPod("db")
 				if after != c.leaves || got.Node() == p.Node() || got.Binding.Class != c.is {
-					t.Errorf("it left after %s word, want %s; now on %s as %s", after, c.leaves, got.Node(), got.Binding.Class)
+					t.Errorf("the pod waited for %s, want %s; now on %s as %s", after, c.leaves, got.Node(), got.Binding.Class)
 				}
 			})
 		})
@@ -92,7 +92,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 			}
 			w.pod("db", spec.Fenced)
 		},
-		"deleted by way of another class": func(w *world) {
+		"class changed, then deleted": func(w *world) {
 			w.edit("db", spec.Fenced)
 			w.delete("db")
 			w.pod("db", spec.Fast)
@@ -112,14 +112,14 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 			}
 			w.reportReady("db", true)
 		},
-		"of a node that was deleted": func(w *world) {
+		"its node was deleted": func(w *world) {
 			from := w.getPod("db").Node()
 			w.delete("db")
 			w.put(store.Key{Family: store.NodeFacts, Name: from}, nil)
 			w.pod("db", spec.Fenced)
 		},
 	} {
-		for _, word := range []string{"the agent's", "a person's"} {
+		for _, word := range []string{"agent report", "accept-risk"} {
 			t.Run(how+", "+word+" word", func(t *testing.T) {
 				lead(t, 3, func(w *world) {
 					w.pod("db", spec.Fast)
@@ -135,7 +135,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 					if why := w.leader.Explain(db.Pod); !strings.Contains(why, "may still run on "+first.Node()) || !strings.Contains(why, "--accept-risk") {
 						t.Errorf("it waits because %q", why)
 					}
-					if word == "the agent's" { // simulate package dispatch, which deletes the old binding
+					if word == "agent report" { // simulate package dispatch, which deletes the old binding
 						w.put(store.OldBindingKey(db.Key(), first.Epoch), nil)
 					} else {
 						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrRisk) {
@@ -147,7 +147,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 					}
 					time.Sleep(time.Second)
 					if got := w.getPod("db"); got.Binding == nil || got.Binding.Class != spec.Fenced {
-						t.Errorf("binding %+v after that", got.Binding)
+						t.Errorf("binding %+v, want a fenced one", got.Binding)
 					}
 				})
 			})

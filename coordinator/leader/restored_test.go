@@ -46,7 +46,7 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 			t.Error("a pod with restartPolicy Never has a new epoch")
 		}
 		if got := w.getPod("held"); got.Epoch != held.Epoch {
-			t.Errorf("what is held is at epoch %d, was %d", got.Epoch, held.Epoch)
+			t.Errorf("the confirmed binding has epoch %d, want %d", got.Epoch, held.Epoch)
 		}
 		if got := w.getPod("lost"); got.Epoch <= lost.Epoch || got.Node() != lost.Node() || got.Binding.Cause != "restored" {
 			t.Errorf("the unconfirmed binding is %+v at epoch %d, was %d", got.Binding, got.Epoch, lost.Epoch)

@@ -31,10 +31,10 @@ func TestUnstartedPodsLeaveNodeThatCannotStartPods(t *testing.T) {
 				w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
 				time.Sleep(time.Second)
 				if got := w.getPod("waits").Stop; got == nil || got.Reason != stopStuck {
-					t.Fatalf("the agent of the pod that never started is asked %v", got)
+					t.Fatalf("stop request for the unstarted pod: %v", got)
 				}
 				if w.getPod("waits").Node() != node {
-					t.Fatal("bound elsewhere before its agent has let it go")
+					t.Fatal("bound elsewhere before its agent reported Stopped")
 				}
 				report("waits", "", true)
 				time.Sleep(time.Second)
@@ -42,7 +42,7 @@ func TestUnstartedPodsLeaveNodeThatCannotStartPods(t *testing.T) {
 					t.Errorf("bound to %q, want the other node", got)
 				}
 				if p := w.getPod("runs"); p.Stop != nil || p.Node() != node {
-					t.Errorf("the pod that runs is on %q, and its agent is asked %v", p.Node(), p.Stop)
+					t.Errorf("the running pod is on %q with the stop request %v", p.Node(), p.Stop)
 				}
 			})
 		})

@@ -30,12 +30,12 @@ func TestShortestTolerationApplies(t *testing.T) {
 		"another effect":                 {taints: []spec.Taint{{Key: "a", Effect: spec.NoSchedule}}, forever: true},
 		"not tolerated":                  {taints: []spec.Taint{a}, taint: a},
 		"tolerated":                      {tolerations: []spec.Toleration{all("a")}, taints: []spec.Taint{a}, forever: true},
-		"for a while":                    {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a}, taint: a, left: 30 * time.Second},
-		"less than nothing":              {tolerations: []spec.Toleration{all("a", -5)}, taints: []spec.Taint{a}, taint: a},
-		"as good as for ever":            {tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: maxToleration},
-		"one for ever, one for a while":  {tolerations: []spec.Toleration{all("a"), all("b", 9)}, taints: []spec.Taint{a, b}, taint: b, left: 9 * time.Second},
-		"one for a while, one not":       {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a, b}, taint: b},
-		"the first toleration that fits": {tolerations: []spec.Toleration{all("", 4), all("a")}, taints: []spec.Taint{a}, taint: a, left: 4 * time.Second},
+		"limited time":                    {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a}, taint: a, left: 30 * time.Second},
+		"negative seconds":              {tolerations: []spec.Toleration{all("a", -5)}, taints: []spec.Taint{a}, taint: a},
+		"huge number of seconds":            {tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: maxToleration},
+		"one unlimited, one limited":  {tolerations: []spec.Toleration{all("a"), all("b", 9)}, taints: []spec.Taint{a, b}, taint: b, left: 9 * time.Second},
+		"one limited, one not tolerated":       {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a, b}, taint: b},
+		"first matching toleration": {tolerations: []spec.Toleration{all("", 4), all("a")}, taints: []spec.Taint{a}, taint: a, left: 4 * time.Second},
 	} {
 		taint, left, forever := tolerance(tc.tolerations, tc.taints)
 		if forever != tc.forever || !forever && (taint != tc.taint || left != tc.left) {
@@ -67,7 +67,7 @@ func TestATaintKeepsPodsOffUntilItIsGone(t *testing.T) {
 			t.Fatalf("web on %q, trainer on %q; want nowhere and n0", w.getPod("web").Node(), w.getPod("trainer").Node())
 		}
 		if want := "FailedScheduling: 0/1 nodes fit: 1 untolerated taint {gpu=yes:NoSchedule}"; !slices.Contains(w.events(), want) {
-			t.Errorf("told %q, want %q among it", w.events(), want)
+			t.Errorf("events %q, want them to include %q", w.events(), want)
 		}
 		w.taint("n0")
 		if got := w.getPod("web").Node(); got != "n0" {
@@ -94,7 +94,7 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 		w.taint("n1")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
 		if p := w.getPod("web"); p.Stop == nil || p.Stop.Reason != "taint" {
-			t.Fatalf("web: stop %v, want its agent asked at once", p.Stop)
+			t.Fatalf("web: stop %v, want an immediate stop request", p.Stop)
 		}
 		for _, name := range []string{"waits", "stays"} {
 			if p := w.getPod(name); p.Stop != nil {
@@ -117,7 +117,7 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 		w.reportReady("waits", true)
 		time.Sleep(time.Second)
 		if got := w.getPod("waits").Node(); got != "n1" {
-			t.Errorf("waits went to %q, though it would be sent away again", got)
+			t.Errorf("pod waits moved to %q, want the untainted node n1", got)
 		}
 		time.Sleep(time.Minute)
 		if p := w.getPod("stays"); p.Stop != nil || p.Node() != "n0" {
@@ -142,7 +142,7 @@ func TestEvictedPodReturnsWhenTaintIsRemoved(t *testing.T) {
 		}
 		w.taint("n0")
 		if got := w.getPod("web").Node(); got != "n0" {
-			t.Errorf("on %q; told %q", got, w.events())
+			t.Errorf("on %q; events %q", got, w.events())
 		}
 	})
 }
@@ -177,7 +177,7 @@ func TestMovingPodDoesNotConflictWithItsOwnAntiAffinity(t *testing.T) {
 		w.kill(from)
 		time.Sleep(20 * time.Second)
 		if to := w.getPod("web").Node(); to == from || to == "" {
-			t.Errorf("on %q, came from %q; told %q", to, from, w.events())
+			t.Errorf("on %q, came from %q; events %q", to, from, w.events())
 		}
 		if why := w.leader.Explain(p); why != "" {
 			t.Errorf("applied again: %s", why)

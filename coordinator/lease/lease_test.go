@@ -193,7 +193,7 @@ func TestSealStopsAcknowledgements(t *testing.T) {
 			t.Errorf("renewed: %v", err)
 		}
 		if _, ok := b.Revision("n1", 1); ok {
-			t.Error("its session still counts")
+			t.Error("the session is still valid after the seal")
 		}
 	})
 }
@@ -321,11 +321,11 @@ func TestExtensionSurvivesRestartAndEndsWhenNoDeadlineNeedsIt(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		if n, last := b.extend(1); n != 1 || last != fence.ShutdownTTL {
-			t.Fatalf("%d nodes hold, acknowledged with %v", n, last)
+			t.Fatalf("%d leases extended, acknowledged with %v", n, last)
 		}
 		b.restart()
 		if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
-			t.Errorf("another instance during the hold: %v", err)
+			t.Errorf("another instance during the extension: %v", err)
 		}
 		if o := b.open(hello(2)); o.TTL != fence.ShutdownTTL {
 			t.Errorf("opened with %v", o.TTL)
@@ -334,12 +334,12 @@ func TestExtensionSurvivesRestartAndEndsWhenNoDeadlineNeedsIt(t *testing.T) {
 			t.Errorf("acknowledged with %v", got)
 		}
 		if l, _ := b.stored(); l.TTL != fence.ShutdownTTL {
-			t.Errorf("taken back with a minute left: %+v", l)
+			t.Errorf("the extension ended although a deadline has a minute left: %+v", l)
 		}
 		b.renew(2, ttl)
 		l, revision := b.stored()
 		if l.TTL != ttl {
-			t.Errorf("not taken back: %+v", l)
+			t.Errorf("the extension did not end: %+v", l)
 		}
 		if now, ok := b.Revision("n1", 2); !ok || now != revision {
 			t.Errorf("the session's revision is %d, stored %d", now, revision)
@@ -364,7 +364,7 @@ func TestQueuedLoweringDoesNotUndoExtension(t *testing.T) {
 			t.Fatal("nothing to lower")
 		}
 		if !b.extendOne(b.ctx, "n1", s) {
-			t.Fatal("not held")
+			t.Fatal("the lease was not extended")
 		}
 		b.lowerAll(b.ctx)
 		if l, _ := b.stored(); l.TTL != fence.ShutdownTTL {
@@ -385,7 +385,7 @@ func TestExtensionRetriesAfterConflict(t *testing.T) {
 			return commit()
 		})
 		if n, last := b.extend(1); n != 1 || last != fence.ShutdownTTL {
-			t.Errorf("%d nodes hold, acknowledged with %v", n, last)
+			t.Errorf("%d leases extended, acknowledged with %v", n, last)
 		}
 	})
 }
@@ -415,18 +415,18 @@ func TestLostNodeDoesNotBlockShutdown(t *testing.T) {
 func TestActivity(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if s := b.Activity("n1"); s != (Activity{Expired: true}) {
-			t.Errorf("before anything %+v", s)
+			t.Errorf("before the first session: %+v", s)
 		}
 		b.open(hello(1))
 		time.Sleep(2 * time.Second)
 		if s := b.Activity("n1"); s != (Activity{Ago: 2 * time.Second, Seen: true, Connected: true}) {
-			t.Errorf("Hello counts as one: %+v", s)
+			t.Errorf("Hello must count as a renewal: %+v", s)
 		}
 		if _, err := b.Renew("n1", 1, 1, false, 0); err != nil {
 			t.Fatal(err)
 		}
 		if s := b.Activity("n1"); s.Ago != 2*time.Second {
-			t.Errorf("a renewal without the full set is none: %+v", s)
+			t.Errorf("a renewal before the full sync must not count: %+v", s)
 		}
 		b.renew(1, 0)
 		b.Bye("n1", 1, 30*time.Second)
@@ -438,7 +438,7 @@ func TestActivity(t *testing.T) {
 		b.open(hello(2))
 		b.Closed("n1", 1)
 		if s := b.Activity("n1"); !s.Connected || s.RestartGrace != 0 {
-			t.Errorf("back, with an old stream's end: %+v", s)
+			t.Errorf("after a reconnect and the close of the old stream: %+v", s)
 		}
 		time.Sleep(ttl + fence.Margin(ttl) - 1)
 		if s := b.Activity("n1"); s.Expired {
@@ -446,11 +446,11 @@ func TestActivity(t *testing.T) {
 		}
 		b.restart()
 		if s := b.Activity("n1"); s.Expired {
-			t.Error("the next run believes that it expired before it began")
+			t.Error("the lease counts as expired right after a coordinator restart")
 		}
 		time.Sleep(ttl + fence.Margin(ttl))
 		if s := b.Activity("n1"); !s.Expired || s.Seen {
-			t.Errorf("never heard by this run: %+v", s)
+			t.Errorf("without any renewal in this run: %+v", s)
 		}
 	})
 }
@@ -480,7 +480,7 @@ func (b *bench) delete() {
 func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 	for name, write := range map[string]func(b *bench){
 		"by the next session": func(b *bench) { b.open(hello(2)) },
-		"by a hold":           func(b *bench) { b.startExtending(); b.renew(1, 0) },
+		"by an extension":           func(b *bench) { b.startExtending(); b.renew(1, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {

@@ -30,7 +30,7 @@ func TestExtensionWaitsForAcknowledgedRenewal(t *testing.T) {
 		time.Sleep(time.Second)
 		select {
 		case n := <-n:
-			t.Fatalf("%d nodes are said to have it, and none was told", n)
+			t.Fatalf("%d leases count as extended before any acknowledgement", n)
 		default:
 		}
 		if got := b.renew(1, 0); got != fence.ShutdownTTL {
@@ -60,8 +60,8 @@ func TestUnacknowledgedExtensionIsReverted(t *testing.T) {
 		do   func(b *bench) // runs during ExtendForShutdown
 		want time.Duration
 	}{
-		{"the session ended before", nil, ttl},
-		{"the session ends with the coordinator's", func(b *bench) { b.Closed("n1", 1) }, ttl},
+		{"the session closes before the shutdown", nil, ttl},
+		{"the session closes during the shutdown", func(b *bench) { b.Closed("n1", 1) }, ttl},
 		{"the session ends after a renewal", func(b *bench) { b.renew(1, 0); b.Closed("n1", 1) }, fence.ShutdownTTL},
 	} {
 		bubble(t, func(b *bench) {
@@ -75,7 +75,7 @@ func TestUnacknowledgedExtensionIsReverted(t *testing.T) {
 			}
 			<-n
 			if l, _ := b.stored(); l.TTL != c.want {
-				t.Errorf("%s: the lease is held for %v, want %v", c.name, l.TTL, c.want)
+				t.Errorf("%s: lease TTL = %v, want %v", c.name, l.TTL, c.want)
 			}
 		})
 	}
@@ -106,10 +106,10 @@ func TestByeOfOlderSessionIsIgnored(t *testing.T) {
 		b.open(hello(1))
 		b.open(hello(2))
 		if b.Bye("n1", 1, time.Minute); b.Activity("n1").RestartGrace != 0 {
-			t.Error("an older session's goodbye counts")
+			t.Error("the Bye of an older session was accepted")
 		}
 		if b.Bye("n1", 2, time.Minute); b.Activity("n1").RestartGrace != time.Minute {
-			t.Error("this session's does not")
+			t.Error("the Bye of the current session was ignored")
 		}
 	})
 }

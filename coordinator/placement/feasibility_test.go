@@ -12,7 +12,7 @@ func TestFeasiblePodCanBePlaced(t *testing.T) {
 		s := NewFeasibility(nodes)
 		for i := range min(10, len(pods)) {
 			if r := Place(nodes, pods[i:i+1])[0]; r.Node == "" && s.Fits(&pods[i]) {
-				t.Fatalf("a survey says that it fits, placement %+v", r)
+				t.Fatalf("Fits = true, but Place returned %+v", r)
 			}
 		}
 	})
@@ -27,7 +27,7 @@ func TestFeasibilityIsExactWithoutInterPodRules(t *testing.T) {
 			p := pods[i]
 			r := Place(nodes, []Pod{p})[0]
 			if got := s.Fits(&p); got != (r.Node != "") {
-				t.Fatalf("a survey says %v, placement %+v", got, r)
+				t.Fatalf("Fits = %v, but Place returned %+v", got, r)
 			} else if got {
 				fitted++
 			}

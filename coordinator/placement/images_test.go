@@ -31,17 +31,17 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 		want  string // the nodes chosen for consecutive copies of the pod
 	}{
 		"new pods don't pile up":  {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
-		"nor those with requests": {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
+		"pods with requests don't pile up": {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
 		"new replicas spread":     {[]Node{a, holder}, Pod{Images: app, Owner: "o"}, "b a b a"},
 		"all images count": {
 			[]Node{storing("a", 0, "", "app"), storing("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
-		"moving pods fill holders": {[]Node{a, storing("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a"},
-		"moving replicas spread over holders": {
+		"moving pods fill nodes with the image": {[]Node{a, storing("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a"},
+		"moving replicas spread over nodes with the image": {
 			[]Node{a, storing("b", 1, "o", "app"), storing("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
 		"policy Never takes a last choice": {
 			[]Node{a, with(holder, func(n *Node) { n.LastChoice = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
 		"a full disk is the last choice for a pull": {[]Node{with(a, noSpaceFor("big")), storing("b", 9, "")}, Pod{Images: app}, "b a"},
-		"a full disk runs what it has":              {[]Node{a, with(holder, noSpaceFor("big"))}, Pod{Images: app}, "b"},
+		"a full disk runs cached images":              {[]Node{a, with(holder, noSpaceFor("big"))}, Pod{Images: app}, "b"},
 		"a full disk runs host commands":            {[]Node{with(a, noSpaceFor("big")), holder}, Pod{}, "a b"},
 	} {
 		round := NewRound(tt.nodes, []Pod{tt.pod})
@@ -77,7 +77,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 			nodes[i].Images = []spec.NodeImage{{Names: images.Draw(t, "stored")}}
 			nodes[i].NoSpaceFor = rapid.SampledFrom([][]string{nil, nil, {"y"}}).Draw(t, "no space")
 		}
-		for i := range rapid.SampledFrom([]int{0, 0, 0, maxPreranked + 1}).Draw(t, "more holders") {
+		for i := range rapid.SampledFrom([]int{0, 0, 0, maxPreranked + 1}).Draw(t, "more nodes with the image") {
 			nodes = append(nodes, storing(fmt.Sprint("m", i), 5, "a", "x"))
 		}
 		spread := rapid.SampledFrom([][]spec.SpreadConstraint{

@@ -85,20 +85,20 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		"a taint that is tolerated": {
 			nodes: []Node{tainted("a", gpu)}, pod: func(p *Pod) { p.Tolerations = []spec.Toleration{{Key: "gpu", Value: "yes"}} }, node: "a",
 		},
-		"a taint that makes pods leave": {nodes: []Node{tainted("a", gone)}, why: "0/1 nodes fit: 1 untolerated taint {gone:NoExecute}"},
+		"a NoExecute taint": {nodes: []Node{tainted("a", gone)}, why: "0/1 nodes fit: 1 untolerated taint {gone:NoExecute}"},
 		"a taint that is tolerated for a while": {
 			nodes: []Node{tainted("a", gone)}, node: "a",
 			pod: func(p *Pod) {
 				p.Tolerations = []spec.Toleration{{Key: "gone", Operator: spec.TolerationExists, Seconds: new(int64(1))}}
 			},
 		},
-		"the first taint that is not tolerated is told": {
+		"the first untolerated taint is reported": {
 			nodes: []Node{tainted("a", gpu, gone)}, pod: func(p *Pod) { p.Tolerations = []spec.Toleration{{Key: "gpu", Value: "yes"}} },
 			why: "0/1 nodes fit: 1 untolerated taint {gone:NoExecute}",
 		},
-		"rather not there":             {nodes: []Node{tainted("a", rather), ready("b")}, node: "b"},
-		"rather not there, but needed": {nodes: []Node{tainted("a", rather), tainted("b", gpu)}, node: "a"},
-		"a last choice after a taint": {
+		"PreferNoSchedule is avoided":             {nodes: []Node{tainted("a", rather), ready("b")}, node: "b"},
+		"PreferNoSchedule as a fallback": {nodes: []Node{tainted("a", rather), tainted("b", gpu)}, node: "a"},
+		"a tainted node ranks above a last choice": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), tainted("b", rather)}, node: "b",
 		},
 		"two taints against one": {
@@ -110,7 +110,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 				p.Tolerations = []spec.Toleration{{Key: "node.kubernetes.io/unschedulable", Operator: spec.TolerationExists}}
 			}, node: "a",
 		},
-		"the dearest reason first": {
+		"the most frequent reason comes first": {
 			nodes: []Node{
 				with(ready("a"), func(n *Node) { n.Cordoned = true }), tainted("b", gpu), ready("c"), ready("d"), ready("e"),
 			},
@@ -137,34 +137,34 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 				}}}
 			},
 		},
-		"not on the node of another": {
+		"anti-affinity by node": {
 			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) }, node: "b",
 		},
-		"not in the zone of another": {
+		"anti-affinity by zone": {
 			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(zone, "db")) },
 			why: "0/2 nodes fit: 2 near pods of its anti-affinity",
 		},
-		"a node without the label is near nothing": {
+		"a node without the label is in no domain": {
 			nodes: []Node{in("1", "a", app("db")), ready("b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(zone, "db")) }, node: "b",
 		},
-		"pods of another namespace are not meant": {
+		"pods in another namespace do not match": {
 			nodes: []Node{in("1", "a", app("db", other))}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) }, node: "a",
 		},
-		"pods of every namespace are meant": {
+		"a term can match all namespaces": {
 			nodes: []Node{in("1", "a", app("db", other))},
 			pod: func(p *Pod) {
 				p.Affinity = apartFrom(spec.PodTerm{TopologyKey: host, AllNamespaces: true, Selector: of("db")})
 			},
 			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
 		},
-		"pods that are leaving are still there": {
+		"terminating pods count for anti-affinity": {
 			nodes: []Node{in("1", "a", app("db", leaving))}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) },
 			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
 		},
-		"others may want to be apart from it": {
+		"anti-affinity of bound pods applies": {
 			nodes: []Node{in("1", "a", app("db", wants(apartFrom(nearTo(zone, "web"))))), in("1", "b"), in("2", "c")}, node: "c",
 		},
-		"where others want to be apart from it": {
+		"anti-affinity of bound pods is explained": {
 			nodes: []Node{in("1", "a", app("db", wants(apartFrom(nearTo(zone, "web")))))},
 			why:   "0/1 nodes fit: 1 near pods whose anti-affinity matches it",
 		},
@@ -181,25 +181,25 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		"the second of a group": {
 			nodes: []Node{in("1", "a"), in("2", "b", app("web"))}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "web")) }, node: "b",
 		},
-		"pods count for affinity if all terms mean them": {
+		"pods count for affinity only if all terms match": {
 			nodes: []Node{in("1", "a", app("db")), in("2", "b", app("db", func(b *Bound) { b.Labels["disk"] = "ssd" }))}, node: "b",
 			pod: func(p *Pod) {
 				p.Affinity = together(nearTo(zone, "db"), spec.PodTerm{TopologyKey: host, Selector: &spec.Selector{Labels: map[string]string{"disk": "ssd"}}})
 			},
 		},
-		"rather apart": {
+		"preferred anti-affinity": {
 			nodes: []Node{in("1", "a", app("db")), in("2", "b", app("x"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
 				p.Affinity = &spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "db")}}}}
 			},
 		},
-		"rather together": {
+		"preferred affinity": {
 			nodes: []Node{in("1", "a"), in("2", "b", app("db"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
 				p.Affinity = &spec.Affinity{Pod: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "db")}}}}
 			},
 		},
-		"others may rather be apart from it": {
+		"preferred anti-affinity of bound pods": {
 			nodes: []Node{in("1", "a", app("db", wants(&spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "web")}}}}))),
 				in("2", "b", app("x"), app("x"))}, node: "b",
 		},
@@ -230,13 +230,13 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 				p.Spread = append(evenly(zone), evenly("rack", func(c *spec.SpreadConstraint) { c.MaxSkew = 9 })...)
 			},
 		},
-		"but it does where the other constraint is only a wish": {
+		"a node outside a ScheduleAnyway domain still counts": {
 			nodes: []Node{with(in("1", "a", app("web")), func(n *Node) { n.Labels["rack"] = "1" }), in("2", "b")}, node: "b",
 			pod: func(p *Pod) {
 				p.Spread = append(evenly(zone), evenly("rack", func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })...)
 			},
 		},
-		"pods that are leaving are not spread": {
+		"terminating pods do not count for spread": {
 			nodes: []Node{in("1", "a", app("web", leaving)), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })}, pod: func(p *Pod) { p.Spread = evenly(zone) }, node: "a",
 		},
 		"too few domains": {
@@ -272,7 +272,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.MatchLabelKeys = []string{"hash"} })
 			},
 		},
-		"spread where that can be": {
+		"ScheduleAnyway spreads if possible": {
 			nodes: []Node{in("1", "a", app("web")), in("2", "b", app("x"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
 				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
@@ -284,7 +284,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
 			},
 		},
-		"anyway, outside the domains last": {
+		"ScheduleAnyway ranks unlabeled nodes last": {
 			nodes: []Node{ready("a"), in("1", "b", app("web"))}, node: "b",
 			pod: func(p *Pod) {
 				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
@@ -544,9 +544,9 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 		case 0:
 			a.Pod.Required = rapid.SliceOfN(term, 1, 2).Draw(t, "near")
 		case 1:
-			a.Pod.Preferred = rapid.SliceOfN(weighted, 1, 2).Draw(t, "rather near")
+			a.Pod.Preferred = rapid.SliceOfN(weighted, 1, 2).Draw(t, "preferred affinity")
 		case 2:
-			a.PodAnti.Preferred = rapid.SliceOfN(weighted, 1, 2).Draw(t, "rather apart")
+			a.PodAnti.Preferred = rapid.SliceOfN(weighted, 1, 2).Draw(t, "preferred anti-affinity")
 		case 3:
 			a.Node.Required = &spec.NodeSelector{Terms: rapid.SliceOfN(nodeTerms, 1, 2).Draw(t, "required")}
 		case 4:
@@ -741,7 +741,7 @@ func BenchmarkPlace1000PodsOfTenDeploymentsOn5000Nodes(b *testing.B) {
 		}},
 		{"spread over zones", func(p *Pod, app string) { p.Spread = evenly(zone, selects(app)) }},
 		{"spread over nodes", func(p *Pod, app string) { p.Spread = evenly(host, selects(app)) }},
-		{"spread over zones, and nodes where it can be", func(p *Pod, app string) {
+		{"spread over zones, and over nodes if possible", func(p *Pod, app string) {
 			p.Spread = append(evenly(zone, selects(app)), evenly(host, selects(app), anyway)...)
 		}},
 		{"affinity by zone", func(p *Pod, app string) { p.Affinity = together(nearTo(zone, app)) }},

@@ -55,17 +55,17 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Images })}, pod: func(p *Pod) { p.Needs = Images },
 			why: "0/1 nodes fit: 1 runs no images (--images=refuse)",
 		},
-		"a node that has not been given its pods' network": {
+		"a node without a pod CIDR": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.LacksNetwork = true })}, why: "0/1 nodes fit: 1 without a pod CIDR yet",
 		},
-		"a pod that has the node's network": {
+		"a pod with hostNetwork": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.LacksNetwork = true })}, pod: func(p *Pod) { p.HostNetwork = true }, node: "a",
 		},
-		"mounts of its own where the kernel gives none": {
+		"a pod with mounts on a node without mount namespaces": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Mounts })}, pod: func(p *Pod) { p.Needs = Mounts },
 			why: "0/1 nodes fit: 1 without mount namespaces",
 		},
-		"what only root gives": {
+		"a pod that needs a root agent": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Root | Privilege })}, pod: func(p *Pod) { p.Needs = Root | Privilege },
 			why: "0/1 nodes fit: 1 whose agent is not root",
 		},
@@ -79,11 +79,11 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 		"privileges": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Privilege }), ready("b")}, pod: func(p *Pod) { p.Needs = Privilege }, node: "b",
 		},
-		"privileges that no node gives": {
+		"privileges that no node allows": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Privilege })}, pod: func(p *Pod) { p.Needs, p.Privilege = Privilege|Mounts, "spec.hostPID" },
 			why: "0/1 nodes fit: 1 without --allow-privileged-pods for spec.hostPID",
 		},
-		"a path of the node at and below what may be mounted": {
+		"host paths in the allowed directories": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv", "/data"} })},
 			pod:   func(p *Pod) { p.HostPaths = []string{"/data", "/srv/a"} }, node: "a",
 		},
@@ -91,17 +91,17 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })}, pod: func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
 			why: "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
 		},
-		"any path of the node": {
+		"all host paths allowed": {
 			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.AnyHostPath = true }), with(ready("c"), func(n *Node) { n.HostPaths = []string{"/"} })},
 			pod:   func(p *Pod) { p.HostPaths = []string{"/etc"} }, node: "b",
 		},
-		"a host port that is held": {
+		"a host port in use": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Bound = []Bound{{HostPorts: []spec.HostPort{{Protocol: "TCP", Number: 80}}}} }), ready("b")},
 			pod: func(p *Pod) {
 				p.HostPorts = []spec.HostPort{{Protocol: "UDP", Number: 53}, {Protocol: "TCP", Number: 80}}
 			}, node: "b",
 		},
-		"a host port that is held by the other protocol": {
+		"a host port in use with the other protocol": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Bound = []Bound{{HostPorts: []spec.HostPort{{Protocol: "TCP", Number: 80}}}} })},
 			pod:   func(p *Pod) { p.HostPorts = []spec.HostPort{{Protocol: "UDP", Number: 80}} }, node: "a",
 		},
@@ -117,16 +117,16 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.Labels = map[string]string{"disk": "ssd"} })},
 			pod:   func(p *Pod) { p.Selector = map[string]string{"disk": "ssd"} }, node: "b",
 		},
-		"a label of the right name with another value, and none for an empty one": {
+		"selector with a different or missing label value": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Labels = map[string]string{"disk": "hdd"} }), ready("b")},
 			pod:   func(p *Pod) { p.Selector = map[string]string{"disk": "", "x": ""} },
 			why:   "0/2 nodes fit: 2 without the labels of nodeSelector",
 		},
-		"what lasts is told before what may pass": {
+		"permanent reasons take precedence over temporary ones": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.MaxPods, n.Lacks = 0, Images })}, pod: func(p *Pod) { p.Needs = Images },
 			why: "0/1 nodes fit: 1 runs no images (--images=refuse)",
 		},
-		"only the node it leaves": {
+		"only the excluded node would fit": {
 			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, pod: func(p *Pod) { p.ExcludeNode = "a" },
 			why: "0/2 nodes fit: 1 cordoned, 1 left by this pod",
 		},
@@ -134,12 +134,12 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{ready("a")}, pod: func(p *Pod) { p.Requests = spec.ResourceList{MilliCPU: 1001, MemoryBytes: 1001} },
 			why: "0/1 nodes fit: 1 insufficient cpu",
 		},
-		"too much memory for what is left": {
+		"not enough free memory": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Bound = []Bound{{Requests: small}} })},
 			pod:   func(p *Pod) { p.Requests = spec.ResourceList{MemoryBytes: 401} },
 			why:   "0/1 nodes fit: 1 insufficient memory",
 		},
-		"exactly what is left": {
+		"exact fit": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Bound = []Bound{{Requests: small}} })},
 			pod:   func(p *Pod) { p.Requests = spec.ResourceList{MilliCPU: 400, MemoryBytes: 400} }, node: "a",
 		},
@@ -170,7 +170,7 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), with(ready("b"), func(n *Node) { n.Ready = false })},
 			node:  "a",
 		},
-		"not the node it leaves": {
+		"the excluded node is skipped": {
 			nodes: []Node{ready("a"), ready("b")}, pod: func(p *Pod) { p.ExcludeNode = "a" }, node: "b",
 		},
 	} {
@@ -217,7 +217,7 @@ func TestEarlierPlacementsCountAsLoad(t *testing.T) {
 		counts[r.Node]++
 	}
 	if diff := cmp.Diff(map[string]int{"a": 1, "b": 10}, counts); diff != "" {
-		t.Errorf("want the same share of each asked for:\n%s", diff)
+		t.Errorf("want an equal share of each node to be requested:\n%s", diff)
 	}
 }
 

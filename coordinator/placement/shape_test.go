@@ -89,7 +89,7 @@ func TestShapeCoversAllRelevantFields(t *testing.T) {
 	}
 	p.Labels["key"] = "other"
 	if w.shape(&p, false); string(w.b) == same {
-		t.Error("the same with labels and without")
+		t.Error("the shape is the same with and without labels")
 	}
 	asked := string(w.b)
 	p.Labels["key"] = "value"

@@ -27,16 +27,16 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 		"no nodes":                      {pool: Default, given: "[]"},
 		"no node needs a CIDR":          {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
 		"by name":                       {pool: Default, nodes: []Node{{Name: "b", NeedsCIDR: true}, {Name: "a", NeedsCIDR: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]"},
-		"who has one keeps it":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
+		"a node keeps its CIDR":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
 		"a gap is filled":               {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", CIDR: cidr("10.77.2.0/24")}, {Name: "c", NeedsCIDR: true}, {Name: "d", NeedsCIDR: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]"},
-		"one not wanted is still taken": {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
-		"of another pool":               {pool: "10.0.0.0/8", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/23")}, {Name: "b", CIDR: cidr("10.0.2.128/25")}, {Name: "c", NeedsCIDR: true}}, given: "[{c 10.0.3.0/24}]"},
+		"an unneeded CIDR stays taken": {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
+		"CIDRs from an earlier pool":               {pool: "10.0.0.0/8", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/23")}, {Name: "b", CIDR: cidr("10.0.2.128/25")}, {Name: "c", NeedsCIDR: true}}, given: "[{c 10.0.3.0/24}]"},
 		"larger than the pool":          {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/8")}, {Name: "b", NeedsCIDR: true}}, given: "[]", refused: "node b:"},
 		"a node's own address":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]"},
 		"an address that is not IPv4":   {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]"},
 		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete unused nodes"},
 		"a pool that was full before":   {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.77.4.0/24")}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[]", refused: "node b and 1 more:"},
-		"over a byte's end":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
+		"pool ends at an octet boundary":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			given, refused := Decide(cidr(c.pool), c.nodes)

@@ -27,14 +27,14 @@ func TestCostIsAverageOfRecentAttempts(t *testing.T) {
 		minute        time.Duration
 	}{
 		"commands":                    {every(8, 10*time.Second, 2*ms), 10 * time.Second, 4 * time.Second, Cost{6, 2 * ms}, 12 * ms},
-		"unequal ones":                {every(8, time.Second, ms, 3*ms), time.Second, 0, Cost{60, 2 * ms}, 120 * ms},
+		"varying CPU times":                {every(8, time.Second, ms, 3*ms), time.Second, 0, Cost{60, 2 * ms}, 120 * ms},
 		"slower than its period":      {every(8, 2*time.Second, 5*ms), time.Second, 0, Cost{30, 5 * ms}, 150 * ms},
-		"some that were not measured": {every(8, time.Second, -1, 4*ms), time.Second, 0, Cost{60, 4 * ms}, 240 * ms},
-		"none that was":               {every(8, time.Second, -1), time.Second, 0, Cost{60, -1}, -1},
-		"a single one":                {every(1, time.Second, ms), time.Second, 0, Cost{-1, ms}, -1},
-		"one that rests":              {every(8, time.Second, ms), time.Second, 8 * time.Second, Cost{0, ms}, 0},
-		"one that rests after one":    {every(1, time.Second, ms), time.Second, time.Minute, Cost{0, ms}, 0},
-		"one that hangs":              {hung, 10 * time.Second, 80 * time.Second, Cost{1.5, -1}, -1},
+		"some attempts not measured": {every(8, time.Second, -1, 4*ms), time.Second, 0, Cost{60, 4 * ms}, 240 * ms},
+		"no attempt measured":               {every(8, time.Second, -1), time.Second, 0, Cost{60, -1}, -1},
+		"one attempt":                {every(1, time.Second, ms), time.Second, 0, Cost{-1, ms}, -1},
+		"idle":              {every(8, time.Second, ms), time.Second, 8 * time.Second, Cost{0, ms}, 0},
+		"idle after one attempt":    {every(1, time.Second, ms), time.Second, time.Minute, Cost{0, ms}, 0},
+		"hanging":              {hung, 10 * time.Second, 80 * time.Second, Cost{1.5, -1}, -1},
 	} {
 		if got := costOf(tc.attempts, tc.period, tc.quiet); got != tc.want || got.PerMinute() != tc.minute {
 			t.Errorf("%s: %+v, %v a minute; want %+v, %v", name, got, got.PerMinute(), tc.want, tc.minute)

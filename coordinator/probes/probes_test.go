@@ -38,7 +38,7 @@ func TestUpdatesForOldEpochAreIgnored(t *testing.T) {
 	table.SetVerdict(table.Handle(Key{live, 6}), &spec.ProbeState{Verdict: spec.ResultFailure})
 	observe(table, Key{live, 6}, spec.Attempt{Start: t0, Result: spec.ResultFailure})
 	if r := table.List(all)[0]; r.Verdict != spec.ResultUnknown || r.Last != nil {
-		t.Errorf("row = %+v, want nothing believed", r)
+		t.Errorf("row = %+v, want the update to be ignored", r)
 	}
 }
 
@@ -84,11 +84,11 @@ func TestSubscriberSeesVerdictChangesAndDeletions(t *testing.T) {
 	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
 	table.Forget("u1", 6)
 	if c := sub.Take(10); len(c) != 1 || c[0].Type != Modified || c[0].Row.Verdict != spec.ResultFailure {
-		t.Errorf("changes = %+v, want failure: saying it twice is no change, and an old epoch forgets nothing", c)
+		t.Errorf("changes = %+v, want one failure: a repeated verdict and a Forget for an old epoch must have no effect", c)
 	}
 	table.Forget("u1", 7)
 	if c := sub.Take(10); len(c) != 1 || c[0].Type != Deleted {
-		t.Errorf("later changes = %+v, want gone", c)
+		t.Errorf("later changes = %+v, want one deletion", c)
 	}
 	if len(table.List(all)) != 0 {
 		t.Errorf("rows %v; want none", table.List(all))
@@ -128,7 +128,7 @@ func TestSubscriberGetsOnlyMatchingRows(t *testing.T) {
 	}
 	for _, s := range elsewhere {
 		if len(s.C()) > 0 {
-			t.Errorf("one who wants %+v is told %+v", s.filter, s.Take(10))
+			t.Errorf("the subscriber with filter %+v received %+v", s.filter, s.Take(10))
 		}
 	}
 }
@@ -196,7 +196,7 @@ func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 				delete(there, uid)
 			},
 			"": func(t *rapid.T) {
-				if rapid.Bool().Draw(t, "not looked at") {
+				if rapid.Bool().Draw(t, "skip checks") {
 					return
 				}
 				var all []string
@@ -225,7 +225,7 @@ func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 					}
 				}
 				if !slices.Equal(paged, all) {
-					t.Fatalf("in pages %v, at once %v", paged, all)
+					t.Fatalf("paged %v, unpaged %v", paged, all)
 				}
 			},
 		})
@@ -237,10 +237,10 @@ func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 	declared(table, 7, live)
 	sub := table.Subscribe(all)
 	if sub.Synced() {
-		t.Error("nothing was there")
+		t.Error("synced before the initial rows were taken")
 	}
 	if c := sub.Take(10); len(c) != 1 || c[0].Type != Added || !sub.Synced() {
-		t.Errorf("at the beginning %+v, want what is there", c)
+		t.Errorf("initial changes %+v, want the existing row", c)
 	}
 	say := func(id spec.ProbeID, v spec.Result, at int) {
 		table.SetVerdict(table.Handle(Key{id, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(at) * time.Second)})
@@ -261,16 +261,16 @@ func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 	table.Forget("came-and-went-again", 7)
 	declare("came-and-went-again")
 	if len(sub.C()) != 1 {
-		t.Error("nothing says that there is something to take")
+		t.Error("the subscriber was not notified")
 	}
 	first, rest := sub.Take(1), sub.Take(10)
 	if len(first) != 1 || first[0].Type != Deleted || first[0].Row.ID != live || first[0].Row.Verdict != spec.ResultSuccess {
-		t.Errorf("first %+v, want that the first probe is gone", first)
+		t.Errorf("first change %+v, want the deletion of the first probe", first)
 	}
 	var got []string
 	for _, c := range rest {
 		if c.Type != Added {
-			t.Errorf("change %+v, want only what came", c)
+			t.Errorf("change %+v, want only additions", c)
 		}
 		got = append(got, fmt.Sprint(c.Row.ID.PodUID, " ", c.Row.Verdict))
 	}
@@ -278,7 +278,7 @@ func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if more := sub.Take(10); len(more) != 0 {
-		t.Errorf("told twice: %+v", more)
+		t.Errorf("delivered twice: %+v", more)
 	}
 }
 
@@ -293,7 +293,7 @@ func TestUpdatesForRemovedProbeAreIgnored(t *testing.T) {
 	sub.Take(10)
 	table.SetVerdict(late, &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
 	if c := sub.Take(10); len(c) != 0 {
-		t.Errorf("a watcher is told %+v, want nothing", c)
+		t.Errorf("the subscriber received %+v, want nothing", c)
 	}
 	if r := table.List(all)[0]; r.Verdict != spec.ResultUnknown {
 		t.Errorf("verdict = %v, want unknown", r.Verdict)
@@ -311,12 +311,12 @@ func TestStalledSubscriberDoesNotRetainRemovedRows(t *testing.T) {
 		table.Forget(uid, 8)
 	}
 	if n := len(sub.order); n > 4 {
-		t.Errorf("%d rows wait for it, want the one that is there and hardly more", n)
+		t.Errorf("%d rows are queued, want at most 4", n)
 	}
 	if n := len(table.unsorted) + len(table.order); n > 2*minGarbage {
-		t.Errorf("the table holds on to %d pods, want the one that is there and at most %d others", n, 2*minGarbage)
+		t.Errorf("the table retains %d pods, want at most %d", n, 2*minGarbage)
 	}
 	if got := sub.Take(100); len(got) != 1 || got[0].Type != Added || got[0].Row.ID != live || !sub.Synced() {
-		t.Errorf("it is told %+v, synced: %v; want the one that is there", got, sub.Synced())
+		t.Errorf("received %+v, synced %v; want only the existing row", got, sub.Synced())
 	}
 }

@@ -248,7 +248,7 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawFleet(t, settings())
 		for range rapid.IntRange(1, 150).Draw(t, "steps") {
-			switch c := rapid.SampledFrom(f.pods).Draw(t, "pod"); rapid.IntRange(0, 3).Draw(t, "pod does") {
+			switch c := rapid.SampledFrom(f.pods).Draw(t, "pod"); rapid.IntRange(0, 3).Draw(t, "pod action") {
 			case 0:
 				c.failing, c.live = true, false
 				f.act(c)
@@ -260,7 +260,7 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 			}
 			n := f.within(f.now - f.settings.Window)
 			if n > f.limit() {
-				t.Fatalf("%d of %d pods were restarted within a window, at most %d may", n, len(f.pods), f.limit())
+				t.Fatalf("%d of %d pods were restarted within a window, want at most %d", n, len(f.pods), f.limit())
 			}
 			if n == f.limit() && n > 1 {
 				most++
@@ -287,7 +287,7 @@ func TestOutageRestartsAtMostTheShare(t *testing.T) {
 				f.randomStep(t)
 			}
 			if n := f.within(begun); n > f.limit() {
-				t.Fatalf("%d of %d pods were restarted in an outage of %v, at most %d may", n, len(f.pods), f.now-begun, f.limit())
+				t.Fatalf("%d of %d pods were restarted in an outage of %v, want at most %d", n, len(f.pods), f.now-begun, f.limit())
 			}
 		}
 		// End the outage. All pods pass liveness again.
@@ -309,7 +309,7 @@ func TestOutageRestartsAtMostTheShare(t *testing.T) {
 			}
 		}
 		if f.last.Limiting || f.last.Deferred != 0 || allowed != f.limit() {
-			t.Fatalf("afterwards: %+v, %d allowed, want nothing held and %d allowed", f.last, allowed, f.limit())
+			t.Fatalf("afterwards: %+v, %d allowed, want nothing deferred and %d allowed", f.last, allowed, f.limit())
 		}
 	})
 }
@@ -358,15 +358,15 @@ func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 			f.settle()
 			switch n := len(f.restarts) - done; {
 			case n > 1:
-				t.Fatalf("%d let go at once", n)
+				t.Fatalf("%d restarts released together", n)
 			case n == 1 && !resumed && f.now < began+s.ReleaseAfter:
-				t.Fatalf("let go after %v", f.now-began)
+				t.Fatalf("released too early, after %v", f.now-began)
 			case n == 1 && !revives:
 				was := len(f.restarts)
 				f.now += s.Window - time.Second
 				f.settle()
 				if len(f.restarts) > was {
-					t.Fatal("the next was let go though the one before was not live")
+					t.Fatal("the next restart was released before the previous pod was live")
 				}
 			case n == 1:
 				for _, c := range f.pods {

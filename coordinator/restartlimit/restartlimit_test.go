@@ -31,7 +31,7 @@ func TestOfThreePodsOneRestartsAndSecondIsDeferred(t *testing.T) {
 		f.fail(c)
 	}
 	if f.within(-1) != 1 || !f.restarted(f.pods[0]) || !f.last.Limiting || f.last.Deferred != 2 {
-		t.Errorf("%d restarted, %+v; want the first, and two held", f.within(-1), f.last)
+		t.Errorf("%d restarted, %+v; want the first, and two deferred", f.within(-1), f.last)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestNoReleaseWhileTooManyFail(t *testing.T) {
 	f.now += time.Hour
 	f.settle()
 	if f.within(-1) != 3 || f.last.Failing != 4 || !f.last.Limiting {
-		t.Errorf("%d restarted, %+v; want 3, and 4 held", f.within(-1), f.last)
+		t.Errorf("%d restarted, %+v; want 3, and 4 deferred", f.within(-1), f.last)
 	}
 	for _, c := range f.pods {
 		if c.failing { // one pod recovers, which leaves three of seven failing
@@ -63,7 +63,7 @@ func TestNoReleaseWhileTooManyFail(t *testing.T) {
 	f.now += f.settings.Window - time.Millisecond
 	f.settle()
 	if f.within(-1) != 3 {
-		t.Errorf("%d restarted: what fails no more for less than a window may be well in a moment", f.within(-1))
+		t.Errorf("%d restarted, want 3: a pod that recovered less than a window ago still counts", f.within(-1))
 	}
 	f.now += time.Millisecond
 	f.settle()
@@ -108,14 +108,14 @@ func TestUnresponsiveAgentDoesNotBlockOtherPods(t *testing.T) {
 		f.decide()
 	}
 	if asks.failing {
-		t.Errorf("it waits: %+v", f.last)
+		t.Errorf("the restart is still deferred: %+v", f.last)
 	}
 }
 
 func TestLimitUsesActualPodCount(t *testing.T) {
 	for name, tc := range map[string]struct{ there, wanted, pods, most int }{
-		"all are there":                     {10, 10, 10, 5},
-		"more are, in a rollout":            {12, 10, 10, 5},
+		"all replicas exist":                     {10, 10, 10, 5},
+		"surge during a rollout":            {12, 10, 10, 5},
 		"only some fit":                     {4, 10, 4, 2},
 		"the last one may still restart":    {1, 3, 3, 1},
 		"an odd number is rounded downward": {7, 7, 7, 3},
@@ -128,7 +128,7 @@ func TestLimitUsesActualPodCount(t *testing.T) {
 			}
 			f.limiter.Set(f.settings, tc.wanted, pods)
 			if d := f.limiter.Decide(0); d.Pods != tc.pods || d.Max != tc.most {
-				t.Errorf("%+v, want %d pods of which %d", d, tc.pods, tc.most)
+				t.Errorf("%+v, want %d pods and a maximum of %d", d, tc.pods, tc.most)
 			}
 		})
 	}
@@ -140,7 +140,7 @@ func TestReportsAboutUnknownPodsAreIgnored(t *testing.T) {
 	g.Observe(0, &spec.RestartReport{UID: "a", Epoch: 1, Deferred: true})
 	g.Observe(0, &spec.RestartReport{UID: "b", Epoch: 2, Deferred: true})
 	if d := g.Decide(0); d.Deferred != 0 || g.Resume() {
-		t.Errorf("%+v, want nothing held, and nothing to resume", d)
+		t.Errorf("%+v, want nothing deferred, and nothing to resume", d)
 	}
 }
 

@@ -217,7 +217,7 @@ func TestPermitsAreGrantedInAdvance(t *testing.T) {
 			if g.Allowed {
 				allowed++
 				if !slices.Contains(w.woken, "node-"+name) {
-					t.Errorf("the node of pod %s was not woken to hear of it", name)
+					t.Errorf("the session for pod %s was not woken", name)
 				}
 			}
 		}
@@ -232,21 +232,21 @@ func TestSmallOrOptedOutDeploymentsAndBarePodsAreNotLimited(t *testing.T) {
 		w.deployment(2, "")
 		w.bind("a")
 		if _, on := w.permit("a"); on {
-			t.Error("a Deployment of two pods is guarded")
+			t.Error("a Deployment of two pods is limited")
 		}
 		w.deployment(3, "off")
 		if _, on := w.permit("a"); on {
-			t.Error("off does not turn it off")
+			t.Error("the annotation does not disable the limiter")
 		}
 		w.deployment(3, "")
 		if _, on := w.permit("a"); !on {
-			t.Error("a Deployment of three pods is not guarded")
+			t.Error("a Deployment of three pods is not limited")
 		}
 		bare := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "bare", UID: "uid-bare"}}
 		w.put(store.PodKey(bare.Key()), bare)
 		w.put(store.BindingKey(bare.Key()), &spec.Binding{UID: bare.UID, Node: "n", Class: spec.Fast})
 		if _, on := w.permit("bare"); on {
-			t.Error("a bare pod is guarded")
+			t.Error("a bare pod is limited")
 		}
 	})
 }
@@ -281,7 +281,7 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 		w.settle()
 		s := w.decision()
 		if deployments, pods := w.table.Deferred(); !s.Limiting || w.restarted() != 2 || deployments != 1 || pods != 2 {
-			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods held", s, w.restarted(), deployments, pods)
+			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods deferred", s, w.restarted(), deployments, pods)
 		}
 		for _, a := range w.pods {
 			a.failing, a.word.Live = false, true
@@ -302,7 +302,7 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 }
 
 func TestDeferredRestartsAreReleasedSinglyAfterTimeoutOrResume(t *testing.T) {
-	for name, resumed := range map[string]bool{"after a while": false, "resumed": true} {
+	for name, resumed := range map[string]bool{"after the timeout": false, "resumed": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				w.deployment(4, "release-after=5m")
@@ -311,7 +311,7 @@ func TestDeferredRestartsAreReleasedSinglyAfterTimeoutOrResume(t *testing.T) {
 				}
 				w.settle()
 				if w.table.Resume("d") || w.table.Resume("none") {
-					t.Error("resumed what is not held")
+					t.Error("Resume succeeded without deferred restarts")
 				}
 				w.outage()
 				wait := 5 * time.Minute
@@ -324,7 +324,7 @@ func TestDeferredRestartsAreReleasedSinglyAfterTimeoutOrResume(t *testing.T) {
 					time.Sleep(5*time.Minute - 5*time.Second)
 					w.settle()
 					if w.restarted() != 2 {
-						t.Fatalf("%d restarted before its time", w.restarted())
+						t.Fatalf("%d restarted before the timeout, want 2", w.restarted())
 					}
 				}
 				time.Sleep(wait + 5*time.Second)
@@ -351,11 +351,11 @@ func TestRestartedCoordinatorRebuildsStateFromAgents(t *testing.T) {
 		w.settle()
 		w.outage()
 		if why, known := w.table.DeferralReason("d"); why == "" || !known {
-			t.Errorf("held: %q, known %v", why, known)
+			t.Errorf("deferred: %q, known %v", why, known)
 		}
 		w.run()
 		if why, known := w.table.DeferralReason("d"); why != "" || known {
-			t.Errorf("before an agent has spoken: %q, known %v", why, known)
+			t.Errorf("before any agent has reported: %q, known %v", why, known)
 		}
 		if w.table.Resume("d") {
 			t.Error("restarts are deferred before any agent has reported")
@@ -366,7 +366,7 @@ func TestRestartedCoordinatorRebuildsStateFromAgents(t *testing.T) {
 		}
 		s := w.decision()
 		if w.restarted() != 2 || !s.Limiting || s.Failing != 4 {
-			t.Errorf("%d restarted, %+v; want 2, and the others held", w.restarted(), s)
+			t.Errorf("%d restarted, %+v; want 2, and the others deferred", w.restarted(), s)
 		}
 	})
 }
@@ -381,13 +381,13 @@ func TestReportsFromOtherNodesAreIgnored(t *testing.T) {
 		held.Epoch++
 		w.table.Observe("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
 		if s := w.decision(); s.Deferred != 0 {
-			t.Errorf("%+v, want nothing held", s)
+			t.Errorf("%+v, want nothing deferred", s)
 		}
 	})
 }
 
 func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
-	for name, looked := range map[string]bool{"not looked at": false, "not decided about": true} {
+	for name, looked := range map[string]bool{"before indexing": false, "before the first decision": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				w.deployment(3, "")
@@ -402,7 +402,7 @@ func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
 				w.table.Observe("node-a", []spec.RestartReport{word})
 				w.table.pass()
 				if s := w.decision(); s.Deferred != 1 {
-					t.Errorf("%+v, want it held", s)
+					t.Errorf("%+v, want it deferred", s)
 				}
 			})
 		})
@@ -415,7 +415,7 @@ func TestNothingIsLeftOfADeploymentThatIsGone(t *testing.T) {
 		w.bind("a")
 		w.put(siteKey, nil)
 		if _, on := w.permit("a"); on {
-			t.Error("its pod is guarded still")
+			t.Error("the pod of a deleted Deployment is still limited")
 		}
 		w.put(store.PodKey(spec.ObjectName{Namespace: "default", Name: "a"}), nil)
 		w.table.mu.Lock()

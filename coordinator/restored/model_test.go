@@ -95,7 +95,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}}) < epoch-1 {
 		}
 		if got := put(store.BindingKey(name), &spec.Binding{UID: "u", Node: nodes[node], Class: spec.Fenced}); got != epoch {
-			t.Fatalf("the model's binding is of %d, want %d", got, epoch)
+			t.Fatalf("the model's binding has epoch %d, want %d", got, epoch)
 		}
 		value, err := encode(State{Generation: baseRevision(epoch, time.Time{}, time.Time{}), Pending: true})
 		if err != nil {
@@ -122,7 +122,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			}
 			w.ReportLocalPods(v, nodes[n], all)
 			if w.MayAssign(v, &p) && epoch != newest {
-				t.Fatalf("epoch %d on %s goes on, and %d was given out since", epoch, nodes[node], newest)
+				t.Fatalf("epoch %d may run on %s although epoch %d exists", epoch, nodes[node], newest)
 			}
 		}
 		if len(w.Rewrites(v, []*fleet.Pod{&p})) != 0 {
@@ -134,7 +134,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		case rewritten && w.MayAssign(v, &p):
 			t.Fatal("a confirmed binding is rewritten although no node has a later epoch")
 		case !rewritten && epoch != newest:
-			t.Fatalf("it stays at epoch %d, and %d was given out since", epoch, newest)
+			t.Fatalf("the binding keeps epoch %d although epoch %d exists", epoch, newest)
 		case !rewritten:
 			goesOn++
 		case h.moves > 0:

@@ -41,7 +41,7 @@ func TestRestoredRevisionExceedsAllRevisionsOfLostStore(t *testing.T) {
 			t.Fatalf("restores at %d and %d, from %d", one, two, revision)
 		}
 		if baseRevision(revision, taken, taken.Add(-time.Hour)) <= revision {
-			t.Fatal("a clock that went back")
+			t.Fatal("the revision does not increase if the clock was set back")
 		}
 	})
 }
@@ -109,7 +109,7 @@ func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 		inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
 			p := pods(cache.View())[0]
 			if w.MayAssign(cache.View(), p) {
-				t.Errorf("%s: it goes on before anybody has spoken", name)
+				t.Errorf("%s: assignable before any agent has reported", name)
 			}
 			if c.holds.UID == "" {
 				c.holds.UID = "u"
@@ -117,11 +117,11 @@ func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 			c.holds.Epoch = epoch + c.later
 			w.ReportLocalPods(cache.View(), c.node, []spec.LocalPod{c.holds})
 			if got := w.MayAssign(cache.View(), p); got != c.may {
-				t.Errorf("%s: goes on: %v, want %v", name, got, c.may)
+				t.Errorf("%s: MayAssign = %v, want %v", name, got, c.may)
 			}
 			time.Sleep(144 * time.Second)
 			if got := len(w.Rewrites(cache.View(), pods(cache.View()))) == 0; got != c.may {
-				t.Errorf("%s: stays as it is: %v, want %v", name, got, c.may)
+				t.Errorf("%s: binding kept = %v, want %v", name, got, c.may)
 			}
 		})
 	}
@@ -133,7 +133,7 @@ func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
 		w.ReportLocalPods(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
 		time.Sleep(144 * time.Second)
 		if len(w.Rewrites(cache.View(), pods(cache.View()))) != 1 {
-			t.Error("it stays at the older epoch")
+			t.Error("the superseded binding is not rewritten")
 		}
 	})
 }
@@ -142,11 +142,11 @@ func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
 	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}, func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
 		time.Sleep(144 * time.Second)
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Errorf("%d rewrites while its node is away", n)
+			t.Errorf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 1 {
-			t.Errorf("%d rewrites when its node knows nothing of it, want 1", n)
+			t.Errorf("%d rewrites after the node reported no such pod, want 1", n)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
 		}
 		time.Sleep(145 * time.Second)
 		if left, pending := w.Pending(cache.View()); !pending || left != 0 {
-			t.Errorf("after the time: left %v, pending %v; it ends when everything is written", left, pending)
+			t.Errorf("after the wait: left %v, pending %v; want pending until all rewrites are done", left, pending)
 		}
 		start := time.Now()
 		again, err := New(cache.View(), 10*time.Minute, func() time.Duration { return time.Since(start) + time.Second })
@@ -211,32 +211,32 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 		}
 		write(store.Txn{Then: []store.Write{{Key: Key, Value: value}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Fatalf("%d are written again before their node has spoken", n)
+			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
 		fenced := pod.Clone() // the class was edited, so the pod may have moved as fenced after the snapshot
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Errorf("%d that were made fenced are written again before the wait is over", n)
+			t.Errorf("%d rewrites during the wait for a pod that was changed to fenced, want 0", n)
 		}
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: pod}}})
 		txns := w.Rewrites(cache.View(), pods(cache.View()))
 		if len(txns) != 1 {
-			t.Fatalf("%d are written again when their node does not hold them, want 1", len(txns))
+			t.Fatalf("%d rewrites after the node reported no such pod, want 1", len(txns))
 		}
 		epoch = write(txns[0])
 		if p := pods(cache.View())[0]; !w.MayAssign(cache.View(), p) || len(w.Rewrites(cache.View(), pods(cache.View()))) != 0 {
 			t.Error("it does not start under its new epoch")
 		}
 		if _, ok := w.MarkReplaced(cache.View(), pods(cache.View())); ok || !w.SpareOthers(cache.View()) {
-			t.Error("what runs in its place stops before it is ready")
+			t.Error("pods that are not in the snapshot may stop before the restored pod is ready")
 		}
 		ready.UID, ready.Epoch = "u", epoch
 		write(store.Txn{Then: []store.Write{{Key: store.StatusKey(name), Value: ready}}})
 		txn, ok := w.MarkReplaced(cache.View(), pods(cache.View()))
 		if !ok {
-			t.Fatal("what runs in its place goes on though it is ready")
+			t.Fatal("pods that are not in the snapshot are spared although the restored pod is ready")
 		}
 		if write(txn); w.SpareOthers(cache.View()) {
 			t.Error("others are still spared")
@@ -258,7 +258,7 @@ func TestRestoredPodIsNotReadyUntilReported(t *testing.T) {
 	}
 	was.Status.Phase = spec.PhaseSucceeded
 	if markUnreported(was, time.Now()) != was {
-		t.Error("what has finished needs no report")
+		t.Error("a finished pod was marked as unreported")
 	}
 }
 
@@ -368,7 +368,7 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	for range w.C() {
 	}
 	if err := w.Err(); !errors.Is(err, store.ErrCompacted) {
-		t.Errorf("a watch from before: got %v, want %v", err, store.ErrCompacted)
+		t.Errorf("watch from before the restore: got %v, want %v", err, store.ErrCompacted)
 	}
 	// Conditions on the old epochs still succeed, and new epochs are higher.
 	key := store.BindingKey(name(7))

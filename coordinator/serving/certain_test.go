@@ -64,10 +64,10 @@ func TestProofIsValidFromSendTime(t *testing.T) {
 		})
 		return after
 	}
-	for what, serves := range map[string]time.Duration{"its claim": 0, "what keeps it": time.Minute} {
+	for what, serves := range map[string]time.Duration{"the initial claim": 0, "a renewal": time.Minute} {
 		near, far := certain(0, serves), certain(interval/2, serves)
 		if far > near+10*time.Millisecond {
-			t.Errorf("after %s it is certain for %v, and for %v where an answer takes %v", what, near, far, interval/2)
+			t.Errorf("after %s the proof is valid for %v, but for %v if responses take %v", what, near, far, interval/2)
 		}
 	}
 }

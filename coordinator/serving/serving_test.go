@@ -107,7 +107,7 @@ func TestTakeoverWaitsUntilPreviousRunHasStopped(t *testing.T) {
 				m := &member{Store: s, delay: interval * 3 / 4}
 				first, err := Wait(ctx, config("a", "home-a", began), m, slog.New(slog.DiscardHandler))
 				if err != nil || !first.Valid() {
-					t.Fatalf("the first: %v", err)
+					t.Fatalf("first claim: %v", err)
 				}
 				lost := make(chan error, 1)
 				go func() { lost <- first.Run(ctx) }()
@@ -132,10 +132,10 @@ func TestTakeoverWaitsUntilPreviousRunHasStopped(t *testing.T) {
 				stopped := time.Now()
 				second := <-claimed
 				if waited := time.Since(stopped); waited < TTL-proofTTL || time.Since(cut) > 2*TTL+interval {
-					t.Errorf("the next served %v after the last had stopped, %v after the cut", waited, time.Since(cut))
+					t.Errorf("the second run became active %v after the first stopped, and %v after the fault", waited, time.Since(cut))
 				}
 				if !second.Valid() {
-					t.Error("the next does not count as serving")
+					t.Error("the second claim is not valid")
 				}
 			})
 		})
@@ -191,10 +191,10 @@ func TestAtMostOneCoordinatorIsActive(t *testing.T) {
 						}
 					}
 					if len(serving) > 1 {
-						t.Fatalf("%v serve after %v", serving, time.Since(began))
+						t.Fatalf("%v are all active after %v", serving, time.Since(began))
 					}
 					if len(serving) == 1 && serving[0] != newest.cfg.Owner {
-						t.Fatalf("%s serves after %s has taken its place", serving[0], newest.cfg.Owner)
+						t.Fatalf("%s is active after %s has replaced it", serving[0], newest.cfg.Owner)
 					}
 				}
 			}
@@ -259,10 +259,10 @@ func TestEarlyLeaseExpiryDoesNotAllowEarlyTakeover(t *testing.T) {
 			t.Fatal(err)
 		}
 		if first.Valid() {
-			t.Error("two serve at once")
+			t.Error("two runs are active at the same time")
 		}
 		if err := first.Run(ctx); !errors.Is(err, ErrLost) {
-			t.Errorf("the first goes on: %v", err)
+			t.Errorf("first run: %v, want ErrLost", err)
 		}
 	})
 }
@@ -282,7 +282,7 @@ func TestNoWaitAfterReleaseOrRestartOnSameDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		if took := time.Since(began); took != 0 {
-			t.Errorf("they waited %v", took)
+			t.Errorf("the claims took %v, want no wait", took)
 		}
 	})
 }
@@ -311,7 +311,7 @@ func TestReplacedRunStops(t *testing.T) {
 				t.Errorf("it ended with %v", err)
 			}
 		default:
-			t.Error("the first goes on")
+			t.Error("the replaced run did not stop")
 		}
 	})
 }
@@ -329,7 +329,7 @@ func TestOneOfTwoSimultaneousCandidatesWins(t *testing.T) {
 		go func() { _ = first.Run(ctx) }()
 		time.Sleep(time.Hour)
 		if synctest.Wait(); len(claimed) != 0 {
-			t.Error("both serve")
+			t.Error("both candidates are active")
 		}
 	})
 }

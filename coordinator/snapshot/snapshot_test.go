@@ -119,8 +119,8 @@ func TestInvalidContentWithValidChecksumIsRejected(t *testing.T) {
 	for name, recs := range map[string][]Record{
 		"out of order":       {some[2], some[0]},
 		"twice":              {some[0], some[0]},
-		"newer than the end": {{Key: "a/b", Revision: 1001, Created: 1, Version: 1}},
-		"made after written": {{Key: "a/b", Revision: 3, Created: 4, Version: 1}},
+		"newer than snapshot": {{Key: "a/b", Revision: 1001, Created: 1, Version: 1}},
+		"created after modified": {{Key: "a/b", Revision: 3, Created: 4, Version: 1}},
 	} {
 		var b bytes.Buffer
 		w, err := NewWriter(&b, head)

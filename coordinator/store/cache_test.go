@@ -91,7 +91,7 @@ func (b *bench) wait(rev int64) {
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
 	defer cancel()
 	if err := b.Wait(ctx, rev); err != nil {
-		b.t.Fatalf("wait for revision %d: %v; the view is of %d", rev, err, b.View().Revision())
+		b.t.Fatalf("wait for revision %d: %v; the view is at %d", rev, err, b.View().Revision())
 	}
 }
 
@@ -142,7 +142,7 @@ func TestAViewIsOfOneRevisionAndNeverChanges(t *testing.T) {
 			t.Errorf("deleted record %+v of %d", r, b.View().Len(store.Bindings))
 		}
 		if _, _, ok := store.Get[*spec.Pod](old, key("a")); ok {
-			t.Error("a binding was got as a pod")
+			t.Error("Get returned a binding as a pod")
 		}
 	})
 }
@@ -174,7 +174,7 @@ func TestAViewIsReadByFamilyNamespaceAndType(t *testing.T) {
 			t.Errorf("all:\n%s", diff)
 		}
 		for range store.AllOf[*spec.Pod](b.View(), store.Bindings) {
-			t.Error("a binding came as a pod")
+			t.Error("the iterator returned a binding as a pod")
 		}
 		n := 0
 		for range b.View().ByNamespace(store.Bindings, "default") {
@@ -208,7 +208,7 @@ func TestChangedIsClosedWhenTheViewMoves(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-changed:
-			t.Fatal("closed before anything moved")
+			t.Fatal("closed before any change")
 		default:
 		}
 		b.wait(b.set("a", "n1"))
@@ -231,7 +231,7 @@ func TestViewAndSubscriptionMissNothingBetweenThem(t *testing.T) {
 		have := content(v)
 		follow(t, b.ctx, sub, have)
 		if diff := cmp.Diff(content(b.View()), have); diff != "" || len(have) != 50 {
-			t.Errorf("what the subscription leads to differs:\n%s", diff)
+			t.Errorf("the subscriber's copy differs:\n%s", diff)
 		}
 	})
 }
@@ -303,7 +303,7 @@ func TestOnlyRecentChangesAreRemembered(t *testing.T) {
 		}
 		sub, err := b.SubscribeAfter(store.Interest{}, last-200, 1)
 		if err != nil {
-			t.Fatalf("after a revision of late: %v", err)
+			t.Fatalf("after a recent revision: %v", err)
 		}
 		sub.Close()
 	})
@@ -317,7 +317,7 @@ func TestHistoryStartsAtFirstView(t *testing.T) {
 		start := before.set("a", "n2")
 		onto(t, t.Context(), m, func(b *bench) {
 			if _, err := b.SubscribeAfter(store.Interest{}, old, 1); !errors.Is(err, store.ErrCompacted) {
-				t.Errorf("after a revision that was gone before: %v, want ErrCompacted", err)
+				t.Errorf("after a revision older than the first view: %v, want ErrCompacted", err)
 			}
 			sub, err := b.SubscribeAfter(store.Interest{}, start, 1)
 			if err != nil {
@@ -346,7 +346,7 @@ func TestSubscriptionBeforeFirstViewIsDropped(t *testing.T) {
 		have := map[string]string{}
 		follow(t, ctx, early, have)
 		if err := early.Err(); !errors.Is(err, store.ErrSlow) || len(have) != 0 {
-			t.Errorf("%v with %v, want ErrSlow: no changes lead to the first view", err, have)
+			t.Errorf("%v with %v, want ErrSlow: the first view cannot be delivered as changes", err, have)
 		}
 		if diff := cmp.Diff(map[string]string{"a": "n1@1"}, content(cache.View())); diff != "" {
 			t.Errorf("the cache after that:\n%s", diff)
@@ -391,7 +391,7 @@ func TestAClosedSubscriptionIsNotFilledAnyMore(t *testing.T) {
 }
 
 func TestBrokenWatchIsRestarted(t *testing.T) {
-	for name, broken := range map[string]error{"where it broke": errors.New("connection lost"), "by a new list": store.ErrCompacted, "without a reason": nil} {
+	for name, broken := range map[string]error{"from the last revision": errors.New("connection lost"), "after listing again": store.ErrCompacted, "without an error": nil} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {
 				b.set("stays", "n1")
@@ -450,11 +450,11 @@ func TestCacheBacksOffAndLogsOnce(t *testing.T) {
 		b.faults.BreakWatches(errors.New("again"))
 		b.wait(b.set("a", "n3"))
 		if took := time.Since(begun); took > 100*time.Millisecond {
-			t.Errorf("a break after it had been well took %v, want 100 ms", took)
+			t.Errorf("recovery from a second outage took %v, want the backoff reset to 100 ms", took)
 		}
 		synctest.Wait()
 		if n := strings.Count(b.log.String(), "level=WARN"); n != 2 {
-			t.Errorf("%d warnings of two outages:\n%s", n, b.log.String())
+			t.Errorf("%d warnings for two outages, want 2:\n%s", n, b.log.String())
 		}
 	})
 }
@@ -592,10 +592,10 @@ func TestUnmatchedChangesAreNotDeliveredOrBuffered(t *testing.T) {
 			}
 		}
 		if want := []string{"bindings/mine/a", "nodes//n", "bindings/mine/c"}; !slices.Equal(got, want) || some.Err() != nil {
-			t.Errorf("told of %q, want %q; %v", got, want, some.Err())
+			t.Errorf("received %q, want %q; %v", got, want, some.Err())
 		}
 		if r := some.Revision(); r <= last {
-			t.Errorf("it has seen revision %d, want what came after %d", r, last)
+			t.Errorf("subscription is at revision %d, want more than %d", r, last)
 		}
 		after, err := b.SubscribeAfter(store.Interest{Namespace: "others", Families: []store.Family{store.Bindings}}, last, 1)
 		if err != nil {
@@ -603,7 +603,7 @@ func TestUnmatchedChangesAreNotDeliveredOrBuffered(t *testing.T) {
 		}
 		defer after.Close()
 		if r := after.Revision(); r <= last {
-			t.Errorf("one who resumes has seen revision %d, though nothing is there for it", r)
+			t.Errorf("resumed subscription without matching changes is stuck at revision %d", r)
 		}
 	})
 }

@@ -88,7 +88,7 @@ func BenchmarkOneChange(b *testing.B) {
 
 // BenchmarkFanOut measures one change with 2,000 subscribers, of which either 1% or all are interested.
 func BenchmarkFanOut(b *testing.B) {
-	for name, namespaces := range map[string]int{"one in 100 wants it": 100, "all want it": 1} {
+	for name, namespaces := range map[string]int{"one in 100 matches": 100, "all match": 1} {
 		b.Run(name, func(b *testing.B) {
 			c := NewCache(nil, slog.New(slog.DiscardHandler))
 			var subs []*Subscription

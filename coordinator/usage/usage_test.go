@@ -11,13 +11,13 @@ func TestReportExpiresWithAgeOrSession(t *testing.T) {
 	table, now := New(), time.Unix(1_700_000_000, 0)
 	table.Put("n1", &Report{Session: 4, At: now})
 	if r := table.Node("n1", now.Add(MaxAge)); r == nil || r.Session != 4 {
-		t.Errorf("got %+v, want what session 4 said", r)
+		t.Errorf("got %+v, want the report of session 4", r)
 	}
 	if r := table.Node("n1", now.Add(MaxAge+1)); r != nil {
 		t.Errorf("a report that is too old is shown: %+v", r)
 	}
 	if r := table.Node("n2", now); r != nil {
-		t.Errorf("a node that has said nothing: %+v", r)
+		t.Errorf("node without a report: %+v", r)
 	}
 	table.Put("n1", &Report{Session: 3, At: now})
 	table.Forget("n1", 3)
@@ -52,6 +52,6 @@ func TestContainerIsLookedUpByBinding(t *testing.T) {
 		}
 	}
 	if got := table.Node("n2", now).Container("a", 4, "main"); got != spec.UnknownUsage {
-		t.Errorf("of a node that has said nothing: %+v", got)
+		t.Errorf("node without a report: %+v", got)
 	}
 }

@@ -105,7 +105,7 @@ func TestAPodCountsAsAvailableOnceItHasBeenReadyForLongEnough(t *testing.T) {
 		t.Errorf("%d ready, %d available; want 2, 1", st.Ready, st.Available)
 	}
 	if want := now.Add(6 * time.Second); !out.Recheck.Equal(want) {
-		t.Errorf("look again at %v, want %v", out.Recheck, want)
+		t.Errorf("recheck at %v, want %v", out.Recheck, want)
 	}
 	// A rollout also waits for minReadySeconds.
 	w.d.Spec.Strategy = spec.Strategy{MaxSurge: number(1), MaxUnavailable: number(0)}
@@ -170,7 +170,7 @@ func TestPausedDeploymentKeepsPodsAndReplicaCount(t *testing.T) {
 	if w := (&world{d: deployment(2, "a")}); true {
 		w.d.Spec.Paused = true
 		if out := w.step(); len(out.Create) != 0 {
-			t.Errorf("made while it is paused: %d pods", len(out.Create))
+			t.Errorf("%d pods created while paused", len(out.Create))
 		}
 	}
 }
@@ -226,14 +226,14 @@ func TestATemplateWithPodsIsNotForgotten(t *testing.T) {
 	w.d.Spec.RevisionHistoryLimit = &limit
 	w.step()
 	if w.step(); len(w.numbers()) != 2 {
-		t.Errorf("while it rolls: %v, want both", w.numbers())
+		t.Errorf("during the rollout: %v, want both", w.numbers())
 	}
 	for range 10 {
 		w.allReady()
 		w.step()
 	}
 	if diff := cmp.Diff(map[int64]string{2: "b"}, w.numbers()); diff != "" {
-		t.Errorf("at its end:\n%s", diff)
+		t.Errorf("after the rollout:\n%s", diff)
 	}
 }
 
@@ -255,7 +255,7 @@ func TestStalledRolloutIsReported(t *testing.T) {
 	out := w.step()
 	at := now.Add(time.Minute)
 	if !out.Recheck.Equal(at) {
-		t.Errorf("look again at %v, want %v", out.Recheck, at)
+		t.Errorf("recheck at %v, want %v", out.Recheck, at)
 	}
 	progress := func(at time.Time) spec.Condition {
 		out := w.decide(at)
@@ -294,7 +294,7 @@ func TestStalledRolloutIsReported(t *testing.T) {
 func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bound := func(name string) *spec.IntOrPercent {
-			if rapid.Bool().Draw(t, name+" is a share") {
+			if rapid.Bool().Draw(t, name+" is a percentage") {
 				return percent(rapid.Int32Range(0, 100).Draw(t, name))
 			}
 			return number(rapid.Int32Range(0, 5).Draw(t, name))
@@ -327,10 +327,10 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 			n, after := w.live()
 			s, u := w.d.Spec.Bounds()
 			if most := int(w.d.Spec.Replicas + s); n > most {
-				t.Fatalf("%d pods, at most %d", n, most)
+				t.Fatalf("%d pods, want at most %d", n, most)
 			}
 			if least := int(w.d.Spec.Replicas - u); after < before && after < least {
-				t.Fatalf("%d available after %d were, at least %d", after, before, least)
+				t.Fatalf("available pods fell to %d from %d, want at least %d", after, before, least)
 			}
 			checkOrder(t, w, old, out)
 			if again := w.decide(now); len(again.Create)+len(again.Delete) != 0 || again.Record != nil || len(again.Forget) != 0 {

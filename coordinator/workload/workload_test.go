@@ -174,7 +174,7 @@ func TestANewTemplateReplacesPodsStepByStep(t *testing.T) {
 				t.Errorf("first: %d created, %d deleted; want %d, %d", len(out.Create), len(out.Delete), tc.created, tc.deleted)
 			}
 			if got := condition(out.Status, "Available").Status == spec.ConditionTrue; got != tc.availableThrough {
-				t.Errorf("available is %v while it rolls", got)
+				t.Errorf("available is %v during the rollout", got)
 			}
 			w.allReady()
 			out = w.step()
@@ -230,7 +230,7 @@ func TestStatusReflectsPods(t *testing.T) {
 			t.Errorf("%s: progressing %+v, want %s", what, c, progressing)
 		}
 	}
-	check("just made", [4]int32{4, 4, 0, 0}, spec.ConditionFalse, "0 of 4 pods are available", "ReplicaSetUpdated", now)
+	check("just created", [4]int32{4, 4, 0, 0}, spec.ConditionFalse, "0 of 4 pods are available", "ReplicaSetUpdated", now)
 	w.allReady()
 	check("ready", [4]int32{4, 4, 4, 4}, spec.ConditionTrue, "4 of 4 pods are available", "NewReplicaSetAvailable", now.Add(time.Minute))
 	since := condition(w.d.Status, "Available").TransitionTime
@@ -341,7 +341,7 @@ func TestDeletedDeploymentIsRemovedAfterItsPods(t *testing.T) {
 	}
 	w.pods = nil
 	if out := w.step(); !out.Remove {
-		t.Error("its pods have gone, but it is not to be removed")
+		t.Error("the Deployment is not removed after its last pod")
 	}
 }
 
@@ -366,7 +366,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 					t.Fatalf("%d pods for %d replicas", n, want)
 				}
 				if floor := want - want/4; ready < before && ready < min(floor, before) {
-					t.Fatalf("%d ready after %d were, below the floor of %d", ready, before, floor)
+					t.Fatalf("ready pods fell to %d from %d, want at least %d", ready, before, floor)
 				}
 				if again := w.decide(now); len(again.Create)+len(again.Delete) != 0 {
 					t.Fatalf("deciding again gives %d to create, %d to delete", len(again.Create), len(again.Delete))
@@ -416,16 +416,16 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 		return nil
 	}
 	if c := held(""); c != nil {
-		t.Errorf("never held: %+v", c)
+		t.Errorf("never deferred: %+v", c)
 	}
 	if c := held("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" || c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
 		t.Errorf("held: %+v", c)
 	}
 	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
 	if c := condition(unknown.Status, "RestartsHeld"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
-		t.Errorf("not known: %+v, want it as it was", c)
+		t.Errorf("unknown limiter state: %+v, want the condition unchanged", c)
 	}
 	if c := held(""); c == nil || c.Status != spec.ConditionFalse || c.Reason != "Released" || c.Message != "" {
-		t.Errorf("held no more: %+v", c)
+		t.Errorf("no longer deferred: %+v", c)
 	}
 }

@@ -197,17 +197,17 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, away := range map[string]struct{ leave, back func() }{
-		"killed": {s.Kill, s.Restart}, "standing still": {s.Stop, s.Continue},
+		"killed": {s.Kill, s.Restart}, "paused": {s.Stop, s.Continue},
 	} {
 		away.leave()
 		if err := put("while " + name); !errors.Is(err, store.ErrUnknown) {
-			t.Errorf("%s: a write says %v, want that its outcome is unknown", name, err)
+			t.Errorf("%s: write returned %v, want ErrUnknown", name, err)
 		}
 		if took > requestTimeout+5*time.Second {
 			t.Errorf("%s: a write hangs for %v", name, took)
 		}
 		away.back()
-		etcdtest.Until(t.Context(), t, "writes are taken again after it was "+name, func() bool { return put("after "+name) == nil })
+		etcdtest.Until(t.Context(), t, "writes succeed again after etcd was "+name, func() bool { return put("after "+name) == nil })
 		r, err := db.Get(t.Context(), key)
 		if err != nil || string(r.Value.(*spec.Blob).Data) != "after "+name {
 			t.Errorf("%s: read %v, %v", name, r, err)
@@ -230,7 +230,7 @@ func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
 	}
 	absent := store.Key{Family: store.Config, Name: "absent"}
 	if _, err := db.Commit(t.Context(), store.Txn{If: []store.Cond{{Key: absent}}, Then: []store.Write{{Key: absent}}}); err != nil {
-		t.Errorf("a transaction that writes nothing, by which a coordinator proves that it serves: %v", err)
+		t.Errorf("the no-op transaction that proves a coordinator's claim failed: %v", err)
 	}
 }
 

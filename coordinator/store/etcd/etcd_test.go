@@ -98,10 +98,10 @@ func TestCanceledCallFailsUnlessItsWriteSucceeded(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := write(ctx, 0); err != nil {
-		t.Errorf("a write that came to be: %v", err)
+		t.Errorf("successful write: %v, want nil", err)
 	}
 	if err := write(ctx, 0); !errors.Is(err, context.Canceled) || errors.Is(err, store.ErrConflict) {
-		t.Errorf("a write that did not: %v, want context.Canceled", err)
+		t.Errorf("failed write: %v, want context.Canceled", err)
 	}
 	if _, err := s.Get(ctx, key); !errors.Is(err, context.Canceled) {
 		t.Errorf("get: %v, want context.Canceled", err)
@@ -176,7 +176,7 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again := fill(s); again > n {
-		t.Errorf("%d writes of the same keys fit into what was full after %d", again, n)
+		t.Errorf("%d writes of the same keys succeeded, but the store was full after %d", again, n)
 	}
 	empty(s, n)
 	if err := s.Reclaim(t.Context()); err != nil {
@@ -209,7 +209,7 @@ func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := inner.Get(t.Context(), store.Key{Family: store.Config, Name: "a"}); err != nil {
-		t.Errorf("the cluster ended with its client: %v", err)
+		t.Errorf("closing the client stopped etcd: %v", err)
 	}
 }
 
@@ -299,7 +299,7 @@ func TestEveryListIsOfOneRevisionWhileOthersWrite(t *testing.T) {
 			values[r.Key.Name] = string(r.Value.(*spec.Blob).Data)
 		}
 		if values["a"] != values["z"] {
-			t.Fatalf("the first page is of write %s, the last of write %s", values["a"], values["z"])
+			t.Fatalf("the first page is from write %s, the last from write %s", values["a"], values["z"])
 		}
 	}
 	stop()
@@ -352,10 +352,10 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 		fromFile      bool
 	}{
 		{"nothing written", nothing, nothing, true},
-		{"written before", func(s *Store) { churn(s, 200) }, nothing, true},
-		{"written after", nothing, func(s *Store) { churn(s, 20) }, true},
-		{"compacted after a delete before", func(s *Store) { remove(s, "0"); reclaim(s) }, func(s *Store) { churn(s, 1) }, true},
-		{"compacted after a delete after", nothing, func(s *Store) { remove(s, "1"); reclaim(s) }, false},
+		{"written before the preload", func(s *Store) { churn(s, 200) }, nothing, true},
+		{"written after the preload", nothing, func(s *Store) { churn(s, 20) }, true},
+		{"deleted and compacted before the preload", func(s *Store) { remove(s, "0"); reclaim(s) }, func(s *Store) { churn(s, 1) }, true},
+		{"deleted and compacted after the preload", nothing, func(s *Store) { remove(s, "1"); reclaim(s) }, false},
 	} {
 		s := open()
 		tc.before(s)
@@ -424,7 +424,7 @@ func TestStartLogsNoNoise(t *testing.T) {
 
 func TestQuotaBelowMinimumIsRejected(t *testing.T) {
 	if _, err := Open(t.Context(), Config{Dir: t.TempDir(), QuotaBytes: minQuota - 1, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)}); err == nil {
-		t.Error("it was opened")
+		t.Error("Open accepted a quota below the minimum")
 	}
 }
 
@@ -479,7 +479,7 @@ func TestCacheWaitIgnoresForeignWrites(t *testing.T) {
 		before := cache.View()
 		waitForOthers(ctx, t, s, cache)
 		if cache.View() != before {
-			t.Error("there is another view, though nothing of ours has changed")
+			t.Error("a foreign write created a new view")
 		}
 	}
 }
@@ -497,6 +497,6 @@ func TestForeignKeysAreIgnored(t *testing.T) {
 		t.Errorf("list: %v, %v; want nothing", recs, err)
 	}
 	if resp, err := s.client.Get(t.Context(), "/", clientv3.WithPrefix()); err != nil || len(resp.Kvs) != 2 {
-		t.Errorf("they are %v, %v; want both still there", resp, err)
+		t.Errorf("foreign keys: %v, %v; want both to remain", resp, err)
 	}
 }

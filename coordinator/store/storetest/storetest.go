@@ -36,13 +36,13 @@ func put(name, node string) store.Write { return store.Write{Key: key(name), Val
 var tests = map[string]func(t *testing.T, h Harness){
 	"a record that was put can be read, with its revisions":              putAndGet,
 	"an absent record is not found":                                      absent,
-	"a condition that does not hold lets nothing be written":             conditions,
+	"a failed condition prevents all writes":             conditions,
 	"revision 0 in a condition means absent":                             absentCondition,
 	"transactions in a round succeed or fail independently":              commitEach,
 	"conditions are evaluated before all writes of the round":            judgedBefore,
 	"a round without changes does not raise the revision":                nothingWritten,
 	"too many operations are refused before anything is written":         tooMany,
-	"a round has room for fewer operations the more transactions it has": nestedLimit,
+	"transactions and their operations share one limit": nestedLimit,
 	"a value over the limit is refused before anything is written":       tooLarge,
 	"a round over the limit is refused before anything is written":       roundTooLarge,
 	"an ambiguous key is rejected":                                       badKeys,
@@ -57,7 +57,7 @@ var tests = map[string]func(t *testing.T, h Harness){
 	"a lease lasts two seconds at least":                                 leaseLasts,
 	"a revoked lease deletes its keys":                                   leaseRevoked,
 	"a rewritten key belongs to its new lease":                           leaseChanged,
-	"a lease that is gone can not be kept alive or written under":        leaseGone,
+	"a missing lease cannot be renewed or attached":        leaseGone,
 	"a missing lease is ignored if the conditions fail":                  leaseGoneConflict,
 	"exactly one of many competing writers wins":                         race,
 	"concurrent conditional increments are not lost":                     counters,
@@ -185,7 +185,7 @@ func judgedBefore(t *testing.T, h Harness) {
 		{If: []store.Cond{{Key: key("a")}}, Then: []store.Write{put("d", "n1")}},
 	})
 	if err != nil || errs[0] != nil || errs[1] != nil || !errors.Is(errs[2], store.ErrConflict) {
-		t.Errorf("errors %v, %v; want only the third to conflict: it sees nothing of the first", errs, err)
+		t.Errorf("errors %v, %v; want only the third to conflict, because it cannot see the first write", errs, err)
 	}
 }
 
@@ -196,7 +196,7 @@ func nothingWritten(t *testing.T, h Harness) {
 		t.Errorf("revision %d, %v, %v; want a conflict at %d", got, errs, err, rev)
 	}
 	if got := commit(t, h.Store, nil, store.Write{Key: key("never")}); got != rev {
-		t.Errorf("deleting what is absent: revision %d, want %d", got, rev)
+		t.Errorf("deleting a missing key: revision %d, want %d", got, rev)
 	}
 	if _, errs, err := h.Store.CommitEach(t.Context(), nil); err != nil || len(errs) != 0 {
 		t.Errorf("an empty round: %v, %v", errs, err)
@@ -377,7 +377,7 @@ func watch(t *testing.T, h Harness) {
 	for range w.C() {
 	}
 	if err := w.Err(); err != nil {
-		t.Errorf("a watch whose context has ended says %v, want nil", err)
+		t.Errorf("canceled watch: %v, want nil", err)
 	}
 }
 
@@ -478,7 +478,7 @@ func leaseExpires(t *testing.T, h Harness) {
 	if node(t, h.Store, "a") == "" {
 		t.Fatal("the key went away while its lease was kept alive")
 	}
-	eventually(t, "the key goes with its lease", func() bool { return node(t, h.Store, "a") == "" })
+	eventually(t, "the key expires with its lease", func() bool { return node(t, h.Store, "a") == "" })
 	if c := next(t, changes, 1)[0]; c.Key != key("a") || c.Record != nil {
 		t.Errorf("change %+v, want the delete of a", c)
 	}
@@ -490,7 +490,7 @@ func leaseLasts(t *testing.T, h Harness) {
 	w := put("a", "n1")
 	w.Lease = id
 	commit(t, h.Store, nil, w)
-	eventually(t, "the key goes with its lease", func() bool { return node(t, h.Store, "a") == "" })
+	eventually(t, "the key expires with its lease", func() bool { return node(t, h.Store, "a") == "" })
 	if took := time.Since(begun); took < 1900*time.Millisecond {
 		t.Errorf("the lease lasted %v, want 2 s", took)
 	}
@@ -530,7 +530,7 @@ func leaseChanged(t *testing.T, h Harness) {
 		t.Fatal(err)
 	}
 	if node(t, h.Store, "a") == "" {
-		t.Error("the key went with a lease that it had left")
+		t.Error("the key was deleted with its previous lease")
 	}
 	if err := h.Store.Revoke(t.Context(), second); err != nil {
 		t.Fatal(err)
@@ -567,7 +567,7 @@ func leaseGone(t *testing.T, h Harness) {
 	w := put("a", "n1")
 	w.Lease = id
 	if _, err := h.Store.Commit(t.Context(), store.Txn{Then: []store.Write{w}}); !errors.Is(err, store.ErrNotFound) {
-		t.Errorf("write under it: %v, want ErrNotFound", err)
+		t.Errorf("write with a revoked lease: %v, want ErrNotFound", err)
 	}
 }
 
