@@ -121,3 +121,32 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 		t.Errorf("%s, leave %v", s.Stored, f.plan.Evacuate)
 	}
 }
+
+// The session of a machine without power, or of a hung agent, stays open until it times out.
+func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
+	for guard, want := range map[GuardResult]spec.Verdict{GuardSilent: spec.VerdictLost, GuardAgentDown: spec.VerdictAgentDown} {
+		f := newFleet(3, 1)
+		f.cut("n3", guard, "")
+		f.node("n3").Connected = true
+		f.pass(3 * sec)
+		f.cut("n1", GuardUnknown)
+		f.cut("n2", GuardUnknown)
+		f.pass(500 * ms)
+		f.reconnect("n1")
+		f.reconnect("n2")
+		if !f.tick(100 * ms).Reconnected {
+			t.Fatal("the coordinator was not isolated")
+		}
+		for range 30 {
+			if got := f.node("n3").Stored; got != want {
+				t.Errorf("verdict without a renewal = %s, want %s", got, want)
+				break
+			}
+			f.tick(100 * ms)
+		}
+		f.reconnect("n3")
+		if f.tick(100 * ms); f.node("n3").Stored != spec.VerdictReady {
+			t.Errorf("verdict after a renewal = %s, want Ready", f.node("n3").Stored)
+		}
+	}
+}

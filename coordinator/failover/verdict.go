@@ -62,8 +62,10 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	grace := n.reconnectGrace(s, in)
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
 	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
+	// A failed node may still have an open session, and awaitReconnect resets lastSeen. Only a real renewal makes it Ready again.
+	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
 	switch {
-	case s.Connected && ago <= MaxRenewalAge+grace:
+	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:
 		n.inherited = false
 		if s.Member == "dead" {
 			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
