@@ -69,7 +69,7 @@ func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap
 
 // Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
-	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, 2<<30)
+	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, DefaultQuota)
 	if cfg.QuotaBytes < minQuota {
 		return nil, fmt.Errorf("store quota: %d bytes, at least %d", cfg.QuotaBytes, minQuota)
 	}
