@@ -77,7 +77,8 @@ func TestBridgeAddressIsNotAdvertisedDuringNetworkOutage(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.AfterFunc(10*time.Second, func() {
-			if err := errors.Join(machine.RouteDel(route(before)), machine.AddrDel(link, address(before)), machine.AddrAdd(link, address(bridge))); err != nil {
+			if err := errors.Join(machine.RouteDel(route(before)), machine.AddrDel(link, address(before)),
+				machine.AddrAdd(link, address(bridge))); err != nil {
 				t.Error(err)
 			}
 		})
@@ -160,7 +161,8 @@ func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
 func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
 	local := localAddresses()
 	for address, want := range map[string]bool{
-		"127.0.0.1:7704": true, "127.77.3.1:7704": true, "[::1]:7704": true, "192.0.2.1:7704": false, "[2001:db8::1]:7704": false, "": false, "m2:7704": false,
+		"127.0.0.1:7704": true, "127.77.3.1:7704": true, "[::1]:7704": true, "192.0.2.1:7704": false,
+		"[2001:db8::1]:7704": false, "": false, "m2:7704": false,
 	} {
 		if local(address) != want {
 			t.Errorf("%q is local: %v, want %v", address, !want, want)

@@ -134,7 +134,8 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{Csr: make([]byte, 4<<10)}); err != nil {
 			t.Error(err)
 		}
-		if _, err := musterv1.NewPodServiceClient(conn).CreatePod(t.Context(), &musterv1.CreatePodRequest{}); status.Code(err) != codes.Unauthenticated && status.Code(err) != codes.PermissionDenied {
+		if _, err := musterv1.NewPodServiceClient(conn).CreatePod(t.Context(),
+			&musterv1.CreatePodRequest{}); status.Code(err) != codes.Unauthenticated && status.Code(err) != codes.PermissionDenied {
 			t.Errorf("another call: %v", err)
 		}
 	})

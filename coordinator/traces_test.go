@@ -24,7 +24,8 @@ func TestFailoverTraceMatchesItsRecord(t *testing.T) {
 	const sec = time.Second
 	m := &failover.Move{
 		ID: "web-n1-7", Cause: "Lost", Class: spec.Fast, Pod: spec.ObjectName{Namespace: "shop", Name: "web"}, From: "n1", To: "n2",
-		LastSeen: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Fenced: 103 * sec, Bound: 110 * sec, Delivered: 111 * sec, Running: 113 * sec, Ready: 116 * sec,
+		LastSeen: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Fenced: 103 * sec, Bound: 110 * sec,
+		Delivered: 111 * sec, Running: 113 * sec, Ready: 116 * sec,
 	}
 	before := time.Now()
 	spans := traced(m, 120*sec, leader.OutcomeReady)
@@ -54,11 +55,13 @@ func TestFailoverTraceMatchesItsRecord(t *testing.T) {
 		name string
 		took time.Duration
 	}{
-		{"detect", p.Detect}, {"confirm", p.Confirm}, {"fence", p.Fence}, {"place", p.Place}, {"deliver", p.Deliver}, {"start", p.Start}, {"ready", p.Ready},
+		{"detect", p.Detect}, {"confirm", p.Confirm}, {"fence", p.Fence}, {"place", p.Place},
+		{"deliver", p.Deliver}, {"start", p.Start}, {"ready", p.Ready},
 	} {
 		s := spans[i]
 		if s.Name != phase.name || !s.StartTime.Equal(at) || s.EndTime.Sub(at) != phase.took {
-			t.Errorf("phase %d is %s, starts %v after the previous one and takes %v; want %s taking %v", i, s.Name, s.StartTime.Sub(at), s.EndTime.Sub(at), phase.name, phase.took)
+			t.Errorf("phase %d is %s, starts %v after the previous one and takes %v; want %s taking %v",
+				i, s.Name, s.StartTime.Sub(at), s.EndTime.Sub(at), phase.name, phase.took)
 		}
 		if s.SpanContext.TraceID() != root.SpanContext.TraceID() || s.Parent.SpanID() != root.SpanContext.SpanID() {
 			t.Errorf("%s is not the root's child", s.Name)

@@ -31,7 +31,8 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 				t.Errorf("%s was chosen as a witness for %s", m.Name, node)
 			}
 		}
-		if after := chooseWitnesses(node, "zone0", 0, slices.Delete(slices.Clone(members), 200, 201), 15); chosen[13].Name != "n200" && slices.Index(after, chosen[13]) < 12 {
+		if after := chooseWitnesses(node, "zone0", 0, slices.Delete(slices.Clone(members), 200, 201), 15); chosen[13].Name != "n200" &&
+			slices.Index(after, chosen[13]) < 12 {
 			t.Errorf("the witnesses for %s changed because one member left", node)
 		}
 		if next := chooseWitnesses(node, "zone0", 1, members, 15); slices.Equal(next, chosen) {

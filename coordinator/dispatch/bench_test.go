@@ -76,7 +76,8 @@ func BenchmarkTakeResults(b *testing.B) {
 			var batch wire.Results
 			for i := range size {
 				batch.Results = append(batch.Results, wire.HandleAttempt{Handle: uint32(1 + i%(3*pods)), Attempt: spec.Attempt{
-					Start: time.Unix(1000, int64(i)*1000), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
+					Start: time.Unix(1000, int64(i)*1000), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess,
+					Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
 				}})
 			}
 			text, err := proto.Marshal(wire.ResultsToProto(&batch))

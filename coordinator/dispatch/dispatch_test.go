@@ -91,12 +91,14 @@ func serve(t *testing.T) *world {
 	w.endpoints = endpoints.New(w.cache)
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
 	start := time.Now()
-	leases, err := lease.New(lease.Config{Grantor: "me", TTL: 5 * time.Second, Now: func() time.Duration { return time.Since(start) + time.Second }}, w.store, w.cache, log)
+	leases, err := lease.New(lease.Config{Grantor: "me", TTL: 5 * time.Second,
+		Now: func() time.Duration { return time.Since(start) + time.Second }}, w.store, w.cache, log)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.d = New(Config{Owner: "me", Version: "0.1.0", GossipSeeds: func() []string { return nil }}, Deps{
-		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints, Events: w, Authority: &w.authority, Restarts: &w.guards,
+		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
+		Events: w, Authority: &w.authority, Restarts: &w.guards,
 		Delivered: func(_ string, epoch int64) { w.delivered <- epoch },
 		Log:       log,
 	})
@@ -107,12 +109,15 @@ func serve(t *testing.T) *world {
 	agentv1.RegisterAgentServiceServer(server, w.d)
 	wg.Go(func() { _ = server.Serve(l) })
 	// Give each stream a timeout, so that a missing message fails the test instead of hanging it.
-	bounded := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	bounded := func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		t.Cleanup(cancel)
 		return open(ctx, desc, cc, method, opts...)
 	}
-	conn, err := grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(bounded),
+	conn, err := grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStreamInterceptor(bounded),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 	if err != nil {
 		t.Fatal(err)
@@ -145,7 +150,9 @@ func (w *world) bind(name, node string) int64 {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name},
-		Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{}}}}}},
+		Spec: spec.PodSpec{
+			Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{}}}}},
+		},
 	})
 	return w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + name, Node: node, Class: spec.Fast})
 }
@@ -234,7 +241,8 @@ func TestASessionBeginsWithEverythingThatIsBoundToItsNode(t *testing.T) {
 	if a := set.GetAssignments()[0]; a.GetEpoch() != epoch || a.GetPod().GetMeta().GetName() != "web" || a.GetFirstProbeHandle() == 0 {
 		t.Errorf("assignment %v, want web under epoch %d", a, epoch)
 	}
-	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeFacts, Name: "node-1"}); err != nil || rec.Value.(*spec.NodeInfo).Address != "127.0.0.1" {
+	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeFacts, Name: "node-1"}); err != nil ||
+		rec.Value.(*spec.NodeInfo).Address != "127.0.0.1" {
 		t.Errorf("facts %v, %v", rec, err)
 	}
 	if got := <-w.delivered; got != epoch {
@@ -267,7 +275,9 @@ func TestChangedNodeInfoIsStored(t *testing.T) {
 		t.Fatal("the welcome does not set takes_facts")
 	}
 	a.full()
-	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: &musterv1.NodeFacts{Address: "127.0.0.1", CannotStart: "no space left"}}})
+	a.send(&agentv1.ConnectRequest{
+		Message: &agentv1.ConnectRequest_Facts{Facts: &musterv1.NodeFacts{Address: "127.0.0.1", CannotStart: "no space left"}},
+	})
 	key := store.Key{Family: store.NodeFacts, Name: "node-1"}
 	for range 500 {
 		if rec := w.cache.View().Lookup(key); rec != nil && rec.Value.(*spec.NodeInfo).CannotStart == "no space left" {
@@ -287,23 +297,25 @@ func TestLargeFullSyncIsSplitIntoChunks(t *testing.T) {
 			Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Annotations: map[string]string{"a": strings.Repeat("x", 900<<10)}},
 			Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
 		})
-		w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.Binding{UID: "uid-" + name, Node: "node-1", Class: spec.Fast})
+		w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.Binding{
+			UID: "uid-" + name, Node: "node-1", Class: spec.Fast,
+		})
 	}
 	a := w.connect(1)
-	told := map[string]bool{}
+	assigned := map[string]bool{}
 	for set := a.open(); ; set = a.recv().GetAssignments() {
 		if size := proto.Size(set); size > 2*maxChunkBytes || !set.GetFull() {
 			t.Fatalf("a message of %d bytes, full: %v", size, set.GetFull())
 		}
 		for _, p := range set.GetAssignments() {
-			told[p.GetPod().GetMeta().GetName()] = true
+			assigned[p.GetPod().GetMeta().GetName()] = true
 		}
 		if !set.GetMore() {
 			break
 		}
 	}
-	if len(told) != pods {
-		t.Errorf("%d pods are assigned, want %d", len(told), pods)
+	if len(assigned) != pods {
+		t.Errorf("%d pods are assigned, want %d", len(assigned), pods)
 	}
 }
 
@@ -336,7 +348,8 @@ func TestChangesComeAsDeltas(t *testing.T) {
 	}
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
 	w.put(store.StopKey(name), &spec.Stop{Epoch: epoch, Reason: "drain"})
-	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetStop() || d.GetAssignments()[0].GetStopReason() != "drain" {
+	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetStop() ||
+		d.GetAssignments()[0].GetStopReason() != "drain" {
 		t.Fatalf("delta %v, want a stop", d)
 	}
 	w.put(store.BindingKey(name), &spec.Binding{UID: "uid-web", Node: "node-2", Class: spec.Fast})
@@ -359,7 +372,7 @@ func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 		"an older epoch":     {spec.ReportedStatus{UID: "uid-web", Epoch: epoch - 1, Status: running}, false},
 		"another node's pod": {spec.ReportedStatus{UID: "uid-other", Epoch: theirs, Status: running}, false},
 		"no pod at all":      {spec.ReportedStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
-		"the node's own pod":            {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
+		"the node's own pod": {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
 	} {
 		ack := a.report(&tc.held)
 		if got := len(ack.GetCommitted()) == 1; got != tc.committed || len(ack.GetNotYours()) == 1 == tc.committed {
@@ -370,7 +383,8 @@ func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 	if err != nil || rec.Value.(*spec.ReportedStatus).Epoch != epoch {
 		t.Errorf("stored %v, %v", rec, err)
 	}
-	if _, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "other"})); !errors.Is(err, store.ErrNotFound) {
+	if _, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "other"})); !errors.Is(err,
+		store.ErrNotFound) {
 		t.Errorf("the other node's pod has a status: %v", err)
 	}
 }
@@ -461,16 +475,16 @@ func TestRenewalsAreAcknowledgedInTheirSessionOnly(t *testing.T) {
 	}
 }
 
-// refusing rejects every renewal.
-type refusing struct{ Leases }
+// refusingLeases rejects every renewal.
+type refusingLeases struct{ Leases }
 
-func (refusing) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
+func (refusingLeases) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, lease.ErrSealed
 }
 
 func TestARenewalIsAcknowledgedOnlyOnceTheLeaseHasTakenIt(t *testing.T) {
 	w := serve(t)
-	w.d.deps.Leases = refusing{w.d.deps.Leases}
+	w.d.deps.Leases = refusingLeases{w.d.deps.Leases}
 	w.connect(1).open()
 	renew, err := w.client.Renew(t.Context())
 	if err != nil {
@@ -497,7 +511,8 @@ func TestProbeResultsAreMatchedByHandle(t *testing.T) {
 		{Handle: handle, Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Since: timestamppb.Now()},
 	}}}})
 	<-sub.C()
-	if c := sub.Take(2); len(c) != 1 || c[0].Row.ID != (spec.ProbeID{PodUID: "uid-web", Container: "c", Kind: spec.Liveness}) || c[0].Row.Verdict != spec.ResultFailure {
+	if c := sub.Take(2); len(c) != 1 || c[0].Row.ID != (spec.ProbeID{PodUID: "uid-web", Container: "c", Kind: spec.Liveness}) ||
+		c[0].Row.Verdict != spec.ResultFailure {
 		t.Errorf("changes %+v, want liveness of web failing", c)
 	}
 }
@@ -505,9 +520,12 @@ func TestProbeResultsAreMatchedByHandle(t *testing.T) {
 func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 	w := serve(t)
 	held := func(name string, epoch int64) {
-		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
-			Containers: []spec.ContainerStatus{{Name: "c", Started: true, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Now()}}}},
-		}})
+		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}),
+			&spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
+				Containers: []spec.ContainerStatus{
+					{Name: "c", Started: true, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Now()}}},
+				},
+			}})
 	}
 	held("web", w.bind("web", "node-1"))
 	held("moved", w.bind("moved", "node-1")-1)
@@ -528,8 +546,12 @@ func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 	}
 	// Probes must be removed even if no agent is connected.
 	for i, name := range []string{"web", "moved"} {
-		key := []store.Key{store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), store.BindingKey(spec.ObjectName{Namespace: "default", Name: name})}[i]
-		again.apply(store.Changes{Revision: w.cache.View().Revision() + 1, Changes: []store.Change{{Key: key, Revision: w.cache.View().Revision() + 1}}})
+		key := []store.Key{
+			store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}),
+		}[i]
+		again.apply(store.Changes{
+			Revision: w.cache.View().Revision() + 1, Changes: []store.Change{{Key: key, Revision: w.cache.View().Revision() + 1}},
+		})
 	}
 	if rows := table.List(probes.Filter{}); len(rows) != 0 {
 		t.Errorf("%+v are left", rows)
@@ -555,10 +577,11 @@ func TestResponseUsesSeparateStream(t *testing.T) {
 		_, _ = stream.CloseAndRecv()
 	}()
 	got := ""
-	err := w.d.Ask(t.Context(), "node-1", &agentv1.Ask{Question: &agentv1.Ask_Logs{Logs: &agentv1.LogsAsk{}}}, func(m *agentv1.AnswerRequest) error {
-		got += string(m.GetData())
-		return nil
-	})
+	err := w.d.Ask(t.Context(), "node-1", &agentv1.Ask{Question: &agentv1.Ask_Logs{Logs: &agentv1.LogsAsk{}}},
+		func(m *agentv1.AnswerRequest) error {
+			got += string(m.GetData())
+			return nil
+		})
 	if err != nil || got != "one two" {
 		t.Errorf("answer %q, %v", got, err)
 	}
@@ -574,7 +597,8 @@ func TestResponseUsesSeparateStream(t *testing.T) {
 		}
 		silent <- err
 	}()
-	if err := w.d.Ask(ctx, "node-1", &agentv1.Ask{Question: &agentv1.Ask_Logs{Logs: &agentv1.LogsAsk{}}}, func(*agentv1.AnswerRequest) error { return nil }); !errors.Is(err, context.Canceled) {
+	if err := w.d.Ask(ctx, "node-1", &agentv1.Ask{Question: &agentv1.Ask_Logs{Logs: &agentv1.LogsAsk{}}},
+		func(*agentv1.AnswerRequest) error { return nil }); !errors.Is(err, context.Canceled) {
 		t.Errorf("canceled request: %v, want context.Canceled", err)
 	}
 	if err := <-silent; status.Code(err) != codes.Canceled {
@@ -678,7 +702,7 @@ func TestVersionsMoreThanOneMinorApartAreRefused(t *testing.T) {
 
 func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	w := serve(t)
-	w.d.deps.Store = tight{w.store}
+	w.d.deps.Store = sizeLimitedStore{w.store}
 	big, small := w.bind("big", "node-1"), w.bind("small", "node-1")
 	a := w.connect(1)
 	a.open()
@@ -699,10 +723,10 @@ func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	}
 }
 
-// tight is a store that rejects any status with a message as too large.
-type tight struct{ store.Store }
+// sizeLimitedStore is a store that rejects any status with a message as too large.
+type sizeLimitedStore struct{ store.Store }
 
-func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
+func (s sizeLimitedStore) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
 	for _, t := range ts {
 		if h, ok := t.Then[0].Value.(*spec.ReportedStatus); ok && h.Status.Message != "" {
 			return 0, nil, store.ErrTooLarge
@@ -714,18 +738,20 @@ func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, 
 func TestRequeuedStatusDoesNotReplaceNewerOne(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
 	input := func(phase spec.Phase, epoch int64, stopped bool) pendingStatus {
-		return pendingStatus{name: name, report: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
+		return pendingStatus{
+			name: name, report: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}},
+		}
 	}
 	const earlier, later = spec.PhasePending, spec.PhaseRunning
 	for what, tc := range map[string]struct {
 		input, back pendingStatus
 		want        spec.Phase
 	}{
-		"a newer status is kept":                       {input(later, 1, false), input(earlier, 1, false), later},
-		"the status of a newer binding is kept":             {input(later, 2, false), input(earlier, 1, true), later},
-		"Stopped is final for a binding":    {input(later, 1, false), input(earlier, 1, true), earlier},
+		"a newer status is kept":                   {input(later, 1, false), input(earlier, 1, false), later},
+		"the status of a newer binding is kept":    {input(later, 2, false), input(earlier, 1, true), later},
+		"Stopped is final for a binding":           {input(later, 1, false), input(earlier, 1, true), earlier},
 		"a status without a newer one is requeued": {pendingStatus{}, input(earlier, 1, false), earlier},
-		"a newer Stopped is kept":                    {input(later, 1, true), input(earlier, 1, false), later},
+		"a newer Stopped is kept":                  {input(later, 1, true), input(earlier, 1, false), later},
 	} {
 		q := newStatusQueue()
 		if tc.input.report != nil {
@@ -741,7 +767,9 @@ func TestRequeuedStatusDoesNotReplaceNewerOne(t *testing.T) {
 func TestPreviousNodeCannotDisplaceQueuedStatus(t *testing.T) {
 	w := serve(t)
 	lost := w.bind("web", "node-1")
-	has := w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "web"}), &spec.Binding{UID: "uid-web", Node: "node-2", Class: spec.Fast})
+	has := w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "web"}), &spec.Binding{
+		UID: "uid-web", Node: "node-2", Class: spec.Fast,
+	})
 	d := New(w.d.cfg, w.d.deps) // not running, so statuses stay queued
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}

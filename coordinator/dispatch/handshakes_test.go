@@ -102,8 +102,8 @@ func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
 	}
 }
 
-// mustTake checks how long a client's handshake takes, in a synctest bubble.
-func (h *Handshakes) mustTake(t *testing.T, who string, client *tls.Config, want time.Duration) {
+// checkDuration checks how long a client's handshake takes, in a synctest bubble.
+func (h *Handshakes) checkDuration(t *testing.T, who string, client *tls.Config, want time.Duration) {
 	t.Helper()
 	begun := time.Now()
 	err := <-h.dial(t, client)
@@ -124,9 +124,9 @@ func TestFakeAgentsDelayUnknownAgentsBrieflyAndKnownAgentsNever(t *testing.T) {
 		server, node, release := busyHandshakes(t)
 		defer release()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "a new agent", agent, testMaxWait)
-		server.mustTake(t, "its second connection", agent, 0)
-		server.mustTake(t, "its third connection", agent, 0)
+		server.checkDuration(t, "a new agent", agent, testMaxWait)
+		server.checkDuration(t, "its second connection", agent, 0)
+		server.checkDuration(t, "its third connection", agent, 0)
 	})
 }
 
@@ -136,7 +136,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "the agent", agent, testMaxWait)
+		server.checkDuration(t, "the agent", agent, testMaxWait)
 		impostor := func(name string) *tls.Config {
 			c := identity.AgentTLS(node.CA, nil)
 			c.ServerName = name
@@ -149,11 +149,11 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		if public.PrivateKey, err = identity.NewKey(); err != nil {
 			t.Fatal(err)
 		}
-		server.mustTake(t, "an impostor with the certificate", impostor(agentTLS(node.CA, &public).ServerName), testMaxWait)
+		server.checkDuration(t, "an impostor with the certificate", impostor(agentTLS(node.CA, &public).ServerName), testMaxWait)
 
 		// The name crosses the network in plain text.
-		server.mustTake(t, "the first use of an intercepted name", impostor(agent.ServerName), 0)
-		server.mustTake(t, "the second use", impostor(agent.ServerName), testMaxWait)
+		server.checkDuration(t, "the first use of an intercepted name", impostor(agent.ServerName), 0)
+		server.checkDuration(t, "the second use", impostor(agent.ServerName), testMaxWait)
 	})
 }
 
@@ -163,7 +163,7 @@ func TestWaitingPeersDoNotExhaustMemoryForKnownAgent(t *testing.T) {
 		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "a new agent", agent, testMaxWait)
+		server.checkDuration(t, "a new agent", agent, testMaxWait)
 
 		const room = 10
 		server.limit.Total = room * waitingCost
@@ -182,6 +182,6 @@ func TestWaitingPeersDoNotExhaustMemoryForKnownAgent(t *testing.T) {
 		if n := waiting.Load(); n > room {
 			t.Errorf("%d connections wait, want at most %d", n, room)
 		}
-		server.mustTake(t, "the known agent", agent, 0)
+		server.checkDuration(t, "the known agent", agent, 0)
 	})
 }

@@ -47,7 +47,8 @@ func (a *agent) network() string {
 	for _, n := range m.GetNodes() {
 		nodes = append(nodes, n.GetNode()+" "+n.GetPodCidr()+" via "+n.GetAddress())
 	}
-	return fmt.Sprintf("full %v own %q of %s nodes [%s] removed %v", m.GetFull(), m.GetPodCidr(), m.GetClusterCidr(), strings.Join(nodes, ", "), m.GetRemoved())
+	return fmt.Sprintf("full %v own %q of %s nodes [%s] removed %v",
+		m.GetFull(), m.GetPodCidr(), m.GetClusterCidr(), strings.Join(nodes, ", "), m.GetRemoved())
 }
 
 func (a *agent) expect(want string) {
@@ -93,8 +94,14 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 		for j := i; j < min(i+50, nodes); j++ {
 			name := fmt.Sprintf("n%05d", j)
 			txn.Then = append(txn.Then,
-				store.Write{Key: store.Key{Family: store.NodeFacts, Name: name}, Value: &spec.NodeInfo{Address: "192.0.2.2", Network: spec.NetworkHostGW}},
-				store.Write{Key: store.Key{Family: store.NodeNetworks, Name: name}, Value: &spec.NodeNetwork{PodCIDR: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(j >> 8), byte(j), 0}), 24)}})
+				store.Write{
+					Key: store.Key{Family: store.NodeFacts, Name: name}, Value: &spec.NodeInfo{Address: "192.0.2.2", Network: spec.NetworkHostGW},
+				},
+				store.Write{
+					Key: store.Key{Family: store.NodeNetworks, Name: name}, Value: &spec.NodeNetwork{
+						PodCIDR: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(j >> 8), byte(j), 0}), 24),
+					},
+				})
 		}
 		rev, err := w.store.Commit(t.Context(), txn)
 		if err == nil {

@@ -15,16 +15,16 @@ import (
 
 // fakeLimiter returns the permits that the test sets.
 type fakeLimiter struct {
-	mu    sync.Mutex
-	pods  map[string]spec.RestartPermit
-	heard chan spec.RestartReport
+	mu       sync.Mutex
+	pods     map[string]spec.RestartPermit
+	received chan spec.RestartReport
 }
 
 func (g *fakeLimiter) set(uid string, pg spec.RestartPermit) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.pods == nil {
-		g.pods, g.heard = map[string]spec.RestartPermit{}, make(chan spec.RestartReport, 10)
+		g.pods, g.received = map[string]spec.RestartPermit{}, make(chan spec.RestartReport, 10)
 	}
 	pg.UID, pg.ReleaseAfter = uid, time.Minute
 	g.pods[uid] = pg
@@ -41,7 +41,7 @@ func (g *fakeLimiter) Permit(_ *store.View, p *fleet.Pod) (spec.RestartPermit, b
 func (g *fakeLimiter) Observe(node string, reports []spec.RestartReport) {
 	for _, w := range reports {
 		w.UID = node + "/" + w.UID
-		g.heard <- w
+		g.received <- w
 	}
 }
 
@@ -58,7 +58,8 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 		}
 	}
 	got := a.recv().GetRestartGuards().GetPods()
-	if len(got) != 1 || got[0].GetUid() != "uid-a" || !got[0].GetAllowed() || got[0].GetVersion() != 3 || got[0].GetReleaseAfter().AsDuration() != time.Minute {
+	if len(got) != 1 || got[0].GetUid() != "uid-a" || !got[0].GetAllowed() || got[0].GetVersion() != 3 ||
+		got[0].GetReleaseAfter().AsDuration() != time.Minute {
 		t.Fatalf("permits %v, want the permit of pod a", got)
 	}
 	w.guards.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
@@ -82,19 +83,21 @@ func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	w.guards.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)
 	a.open()
-	say := func(word *agentv1.RestartWord) {
-		a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: &agentv1.RestartBatch{Words: []*agentv1.RestartWord{word}}}})
+	say := func(report *agentv1.RestartWord) {
+		a.send(&agentv1.ConnectRequest{
+			Message: &agentv1.ConnectRequest_Restarts{Restarts: &agentv1.RestartBatch{Words: []*agentv1.RestartWord{report}}},
+		})
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", Epoch: 2, Version: 5, Held: true, RestartedAgo: durationpb.New(time.Second), Live: true})
 	want := spec.RestartReport{UID: "node-1/uid-a", Epoch: 2, Version: 5, Deferred: true, Restarted: true, Ago: time.Second, Live: true}
-	if got := <-w.guards.heard; got != want {
+	if got := <-w.guards.received; got != want {
 		t.Errorf("the limiter received %+v, want %+v", got, want)
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
 	if _, err := a.stream.Recv(); err == nil {
 		t.Error("a negative duration was accepted")
 	}
-	if len(w.guards.heard) != 0 {
+	if len(w.guards.received) != 0 {
 		t.Error("the invalid report reached the limiter")
 	}
 }

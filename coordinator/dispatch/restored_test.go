@@ -39,7 +39,7 @@ func (w *world) restored(pending bool) {
 	w.put(restored.Key, &spec.Blob{Data: text})
 }
 
-func (w *world) hello(number, generation int64, says bool) *agent {
+func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {
 	w.t.Helper()
 	stream, err := w.client.Connect(w.t.Context())
 	if err != nil {
@@ -48,7 +48,7 @@ func (w *world) hello(number, generation int64, says bool) *agent {
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
 		Node: "node-1", Instance: "i", BootId: "b", Session: number, Version: "0.1.0", Facts: &musterv1.NodeFacts{Address: "127.0.0.1"},
-		Generation: generation, SaysHoldings: says,
+		Generation: generation, SaysHoldings: listsLocalPods,
 	}}})
 	return a
 }

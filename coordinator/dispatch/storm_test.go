@@ -71,17 +71,27 @@ func BenchmarkStorm(b *testing.B) {
 	seats := make([]seat, nodes)
 	for i := range seats {
 		node := fmt.Sprintf("node-%d", i)
-		writes := []store.Write{{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second}}}
+		writes := []store.Write{
+			{
+				Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{
+					State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
+				},
+			},
+		}
 		for j := range pods {
 			n := spec.ObjectName{Namespace: "default", Name: fmt.Sprintf("web-%d-%d", i, j)}
 			p := &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name, UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j)}}
 			p.Spec.Containers = []spec.Container{{Name: "main", Command: []string{"sleep", "1000000"}}}
-			writes = append(writes, store.Write{Key: store.PodKey(n), Value: p}, store.Write{Key: store.BindingKey(n), Value: &spec.Binding{UID: p.UID, Node: node, Class: spec.Fast}})
+			writes = append(writes, store.Write{Key: store.PodKey(n), Value: p}, store.Write{
+				Key: store.BindingKey(n), Value: &spec.Binding{UID: p.UID, Node: node, Class: spec.Fast},
+			})
 		}
 		epoch := commit(writes...)
 		leases[node] = epoch
 		sctx, end := context.WithCancelCause(ctx)
-		seats[i].session = &session{node: node, number: 1, ctx: sctx, cancel: end, woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, 1024)}
+		seats[i].session = &session{
+			node: node, number: 1, ctx: sctx, cancel: end, woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, 1024),
+		}
 		for j := range pods {
 			seats[i].held = append(seats[i].held, &spec.ReportedStatus{
 				UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j), Epoch: epoch, Status: runningStatus(false),
@@ -160,7 +170,9 @@ func runningStatus(ready bool) spec.PodStatus {
 	}
 	began := time.Unix(1_700_000_000, 0)
 	st := spec.PodStatus{Phase: spec.PhaseRunning, HostIP: "10.0.0.1", PodIP: "10.77.1.2", StartTime: began}
-	for _, kind := range []string{spec.ConditionPodScheduled, spec.ConditionPodReadyToStart, spec.ConditionInitialized, spec.ConditionContainersReady, spec.ConditionReady} {
+	for _, kind := range []string{
+		spec.ConditionPodScheduled, spec.ConditionPodReadyToStart, spec.ConditionInitialized, spec.ConditionContainersReady, spec.ConditionReady,
+	} {
 		st.Conditions = append(st.Conditions, spec.Condition{Type: kind, Status: truth, TransitionTime: began})
 	}
 	st.Containers = []spec.ContainerStatus{{

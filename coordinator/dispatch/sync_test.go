@@ -19,7 +19,11 @@ import (
 func (w *world) service(name, app string) {
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, &spec.Service{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "svc-" + name},
-		Spec: spec.ServiceSpec{Selector: map[string]string{"app": app}, Ports: []spec.ServicePort{{Name: "http", Protocol: "TCP", Port: 80, Target: spec.PortRef{Number: 8080}}}},
+		Spec: spec.ServiceSpec{
+			Selector: map[string]string{"app": app}, Ports: []spec.ServicePort{
+				{Name: "http", Protocol: "TCP", Port: 80, Target: spec.PortRef{Number: 8080}},
+			},
+		},
 	})
 }
 
@@ -104,7 +108,9 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 			kind, name, _ := strings.Cut(name, "/")
 			c.EnvFrom = append(c.EnvFrom, spec.EnvFrom{Kind: kind, Name: name})
 		}
-		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: pod, UID: "uid-" + pod}, Spec: spec.PodSpec{Containers: []spec.Container{c}}})
+		w.put(store.PodKey(n), &spec.Pod{
+			Meta: spec.Meta{Namespace: "default", Name: pod, UID: "uid-" + pod}, Spec: spec.PodSpec{Containers: []spec.Container{c}},
+		})
 		w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + pod, Node: node, Class: spec.Fast})
 	}
 	uses("here", "node-1", "ConfigMap/cfg", "Secret/lost")

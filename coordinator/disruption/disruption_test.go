@@ -13,9 +13,9 @@ import (
 func number(n int32) *spec.IntOrPercent  { return &spec.IntOrPercent{Value: n} }
 func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, Percent: true} }
 
-func budget(least, most *spec.IntOrPercent) *spec.PodDisruptionBudget {
+func budget(minAvailable, maxUnavailable *spec.IntOrPercent) *spec.PodDisruptionBudget {
 	return &spec.PodDisruptionBudget{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.PodDisruptionBudgetSpec{
-		MinAvailable: least, MaxUnavailable: most, Selector: &spec.Selector{Labels: map[string]string{"app": "web"}},
+		MinAvailable: minAvailable, MaxUnavailable: maxUnavailable, Selector: &spec.Selector{Labels: map[string]string{"app": "web"}},
 		UnhealthyPodPolicy: spec.IfHealthyBudget,
 	}}
 }
@@ -42,21 +42,70 @@ func TestCount(t *testing.T) {
 		pods        []Pod
 		want        spec.PodDisruptionBudgetStatus
 	}{
-		"a number":                    {number(2), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"absolute minAvailable":    {number(2), nil, group(3, 3, 9), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"percentage is rounded up":       {percent(50), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"percentage of the replicas":   {percent(50), nil, group(3, 3, 6), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 3, ExpectedPods: 6}},
-		"absolute maxUnavailable":                 {nil, number(1), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3}},
-		"maxUnavailable in percent":             {nil, percent(34), group(3, 3, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 1, DisruptionsAllowed: 2, ExpectedPods: 3}},
-		"maxUnavailable too large":         {nil, number(5), group(3, 2, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DisruptionsAllowed: 2, ExpectedPods: 3}},
-		"not enough are ready":        {number(2), nil, group(3, 1, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2, ExpectedPods: 3}},
-		"no pods":                     {nil, number(1), nil, spec.PodDisruptionBudgetStatus{}},
-		"a workload and bare pods":    {nil, number(1), append(group(3, 3, 3), group(2, 2, -1)...), spec.PodDisruptionBudgetStatus{CurrentHealthy: 5, DesiredHealthy: 4, DisruptionsAllowed: 1, ExpectedPods: 5}},
-		"one is being deleted":        {nil, number(1), with(group(3, 3, 3), func(p *Pod) { p.DeleteTime, p.Leaving = time.Unix(1, 0), true }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3}},
-		"a bare pod is being moved":   {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Leaving = true }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3}},
-		"a bare pod has finished":     {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Phase = spec.PhaseSucceeded }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
-		"one is in another namespace": {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Namespace = "other" }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
-		"one has other labels":        {nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Labels = nil }), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2}},
+		"a number": {
+			number(2), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3,
+			},
+		},
+		"absolute minAvailable": {
+			number(2), nil, group(3, 3, 9), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3,
+			},
+		},
+		"percentage is rounded up": {
+			percent(50), nil, group(3, 3, 3), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3,
+			},
+		},
+		"percentage of the replicas": {
+			percent(50), nil, group(3, 3, 6), spec.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 3, ExpectedPods: 6},
+		},
+		"absolute maxUnavailable": {
+			nil, number(1), group(3, 3, 3), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 3,
+			},
+		},
+		"maxUnavailable in percent": {
+			nil, percent(34), group(3, 3, 3), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 3, DesiredHealthy: 1, DisruptionsAllowed: 2, ExpectedPods: 3,
+			},
+		},
+		"maxUnavailable too large": {
+			nil, number(5), group(3, 2, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DisruptionsAllowed: 2, ExpectedPods: 3},
+		},
+		"not enough are ready": {
+			number(2), nil, group(3, 1, 3), spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2, ExpectedPods: 3},
+		},
+		"no pods": {nil, number(1), nil, spec.PodDisruptionBudgetStatus{}},
+		"a workload and bare pods": {
+			nil, number(1), append(group(3, 3, 3), group(2, 2, -1)...), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 5, DesiredHealthy: 4, DisruptionsAllowed: 1, ExpectedPods: 5,
+			},
+		},
+		"one is being deleted": {
+			nil, number(1), with(group(3, 3, 3), func(p *Pod) { p.DeleteTime, p.Leaving = time.Unix(1, 0), true }),
+			spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3},
+		},
+		"a bare pod is being moved": {
+			nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Leaving = true }), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 2, DesiredHealthy: 2, ExpectedPods: 3,
+			},
+		},
+		"a bare pod has finished": {
+			nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Phase = spec.PhaseSucceeded }), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2,
+			},
+		},
+		"one is in another namespace": {
+			nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Namespace = "other" }), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2,
+			},
+		},
+		"one has other labels": {
+			nil, number(1), with(group(3, 3, -1), func(p *Pod) { p.Labels = nil }), spec.PodDisruptionBudgetStatus{
+				CurrentHealthy: 2, DesiredHealthy: 1, DisruptionsAllowed: 1, ExpectedPods: 2,
+			},
+		},
 	} {
 		if got := Count(budget(c.least, c.most), c.pods); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
@@ -78,14 +127,24 @@ func TestAllows(t *testing.T) {
 		st     spec.PodDisruptionBudgetStatus
 		want   bool
 	}{
-		"ready, disruption allowed":   {ready, "", spec.PodDisruptionBudgetStatus{DisruptionsAllowed: 1}, true},
-		"ready, no disruption allowed":     {ready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{}, false},
-		"not ready, budget met":  {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2}, true},
-		"not ready, budget not met":    {unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, false},
+		"ready, disruption allowed":    {ready, "", spec.PodDisruptionBudgetStatus{DisruptionsAllowed: 1}, true},
+		"ready, no disruption allowed": {ready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{}, false},
+		"not ready, budget met": {
+			unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 2, DesiredHealthy: 2}, true,
+		},
+		"not ready, budget not met": {
+			unready, spec.IfHealthyBudget, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, false,
+		},
 		"not ready, AlwaysAllow": {unready, spec.AlwaysAllow, spec.PodDisruptionBudgetStatus{CurrentHealthy: 1, DesiredHealthy: 2}, true},
-		"pending":       {Pod{Pod: &spec.Pod{}, Phase: spec.PhasePending}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
-		"finished":          {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseFailed}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true},
-		"already leaving":    {Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning, Ready: true, Leaving: true}, "", spec.PodDisruptionBudgetStatus{}, true},
+		"pending": {
+			Pod{Pod: &spec.Pod{}, Phase: spec.PhasePending}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true,
+		},
+		"finished": {
+			Pod{Pod: &spec.Pod{}, Phase: spec.PhaseFailed}, "", spec.PodDisruptionBudgetStatus{DesiredHealthy: 2}, true,
+		},
+		"already leaving": {
+			Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning, Ready: true, Leaving: true}, "", spec.PodDisruptionBudgetStatus{}, true,
+		},
 	} {
 		b := budget(number(2), nil)
 		b.Spec.UnhealthyPodPolicy = c.policy
@@ -95,8 +154,8 @@ func TestAllows(t *testing.T) {
 	}
 }
 
-// seen is the state that an eviction has read but not yet acted on.
-type seen struct {
+// evictionRead is the state that an eviction has read but not yet acted on.
+type evictionRead struct {
 	pods  []Pod
 	state int // the budget state's revision
 	pod   int
@@ -123,7 +182,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 		}
 		b.Spec.UnhealthyPodPolicy = rapid.SampledFrom([]spec.UnhealthyPodPolicy{spec.IfHealthyBudget, spec.AlwaysAllow}).Draw(t, "policy")
 		state, lost := 0, 0
-		var under []seen // evictions in flight
+		var under []evictionRead // evictions in flight
 		look := func() []Pod {
 			copied := make([]Pod, len(pods))
 			for i, p := range pods {
@@ -143,7 +202,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 			i := rapid.IntRange(0, n-1).Draw(t, "pod")
 			switch rapid.IntRange(0, 6).Draw(t, "step") {
 			case 0, 1:
-				under = append(under, seen{pods: look(), state: state, pod: i, lost: lost})
+				under = append(under, evictionRead{pods: look(), state: state, pod: i, lost: lost})
 			case 2, 3:
 				if len(under) == 0 {
 					continue
@@ -167,7 +226,8 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				}
 				after := Count(b, pods)
 				if wasReady && int(after.CurrentHealthy)+lost-s.lost < int(before.DesiredHealthy) {
-					t.Fatalf("%d healthy after an eviction, %d lost since the decision; want at least %d", after.CurrentHealthy, lost-s.lost, before.DesiredHealthy)
+					t.Fatalf("%d healthy after an eviction, %d lost since the decision; want at least %d",
+						after.CurrentHealthy, lost-s.lost, before.DesiredHealthy)
 				}
 			case 4:
 				fall(i)

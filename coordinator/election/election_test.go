@@ -123,7 +123,8 @@ func TestALoneCandidateTakesOverItsEarlierRunAtOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: Key, Value: &spec.Leadership{Owner: "earlier"}, Lease: id}}}); err != nil {
+		if _, err := s.Commit(t.Context(),
+			store.Txn{Then: []store.Write{{Key: Key, Value: &spec.Leadership{Owner: "earlier"}, Lease: id}}}); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -139,8 +140,8 @@ func TestALoneCandidateTakesOverItsEarlierRunAtOnce(t *testing.T) {
 	})
 }
 
-// stand runs one candidate in the background until the test ends, and returns a function that stops it and waits.
-func stand(t *testing.T, s store.Store, cfg Config, lead func(context.Context, Term) error) (stop func()) {
+// runCandidate runs one candidate in the background until the test ends, and returns a function that stops it and waits.
+func runCandidate(t *testing.T, s store.Store, cfg Config, lead func(context.Context, Term) error) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -164,7 +165,7 @@ func TestALeaderThatIsCutOffFromTheStoreStopsLeading(t *testing.T) {
 				defer s.Close()
 				begun, terms, ended := time.Now(), 0, time.Duration(0)
 				var over atomic.Bool
-				stop := stand(t, s, Config{Owner: "c", TTL: ttl}, func(lead context.Context, _ Term) error {
+				stop := runCandidate(t, s, Config{Owner: "c", TTL: ttl}, func(lead context.Context, _ Term) error {
 					terms++
 					<-lead.Done()
 					if ended == 0 {
@@ -204,7 +205,7 @@ func TestALeaderThatIsSlowToStopStopsInItsTime(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
 		begun := time.Now()
-		stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
+		stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
 			<-lead.Done()
 			time.Sleep(time.Minute)
 			return nil
@@ -222,10 +223,10 @@ func TestResignationAllowsImmediateTakeover(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
 		wait := func(lead context.Context, _ Term) error { <-lead.Done(); return nil }
-		first := stand(t, s, Config{Owner: "first", TTL: time.Hour}, wait)
+		first := runCandidate(t, s, Config{Owner: "first", TTL: time.Hour}, wait)
 		time.Sleep(time.Second)
 		elected := make(chan time.Time, 1)
-		second := stand(t, s, Config{Owner: "second", TTL: time.Hour}, func(lead context.Context, term Term) error {
+		second := runCandidate(t, s, Config{Owner: "second", TTL: time.Hour}, func(lead context.Context, term Term) error {
 			elected <- time.Now()
 			return wait(lead, term)
 		})
@@ -252,11 +253,12 @@ func TestCrashedLeaderIsReplacedAfterLeaseExpiry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: Key, Value: &spec.Leadership{Owner: "dead"}, Lease: id}}}); err != nil {
+		if _, err := s.Commit(t.Context(),
+			store.Txn{Then: []store.Write{{Key: Key, Value: &spec.Leadership{Owner: "dead"}, Lease: id}}}); err != nil {
 			t.Fatal(err)
 		}
 		begun, took := time.Now(), time.Duration(-1)
-		stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
+		stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
 			took = time.Since(begun)
 			<-lead.Done()
 			return nil
@@ -282,7 +284,7 @@ func TestOwnStaleKeyIsRewrittenUnderNewLease(t *testing.T) {
 			t.Fatal(err)
 		}
 		terms := 0
-		stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, term Term) error {
+		stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, term Term) error {
 			if terms++; term.Revision == rev {
 				t.Error("a new term has the key of the old one")
 			}
@@ -314,13 +316,14 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 					return storetest.Fault{}
 				})
 				begun, terms := time.Now(), 0
-				stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, term Term) error {
+				stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, term Term) error {
 					if took := time.Since(begun); took != 2*retryDelay {
 						t.Errorf("elected after %v, want %v", took, 2*retryDelay)
 					}
 					terms++
 					time.Sleep(30 * time.Second) // wait until the delayed write has been applied
-					if _, err := s.Commit(lead, store.Txn{If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "x"}, Value: &spec.Blob{}}}}); err != nil {
+					if _, err := s.Commit(lead, store.Txn{If: []store.Cond{term.Cond()},
+						Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "x"}, Value: &spec.Blob{}}}}); err != nil {
 						t.Errorf("write of the leader: %v", err)
 					}
 					<-lead.Done()
@@ -354,7 +357,7 @@ func TestBrokenWatchEndsTermOnlyIfKeyChanged(t *testing.T) {
 				s := storetest.NewFaults(m)
 				defer s.Close()
 				var deposed atomic.Bool
-				stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
+				stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
 					<-lead.Done()
 					if errors.Is(context.Cause(lead), ErrNotLeader) {
 						deposed.Store(true)
@@ -399,7 +402,7 @@ func TestOneLostKeepAliveDoesNotEndTerm(t *testing.T) {
 			}
 			return storetest.Fault{}
 		})
-		stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
+		stop := runCandidate(t, s, Config{Owner: "c"}, func(lead context.Context, _ Term) error {
 			terms++
 			<-lead.Done()
 			return nil
@@ -428,7 +431,7 @@ func TestALeaseThatIsGoneEndsTheLeadershipThoughTheWatchIsStale(t *testing.T) {
 			return storetest.Fault{}
 		})
 		var ended time.Time
-		stop := stand(t, s, Config{Owner: "c", TTL: time.Minute}, func(lead context.Context, _ Term) error {
+		stop := runCandidate(t, s, Config{Owner: "c", TTL: time.Minute}, func(lead context.Context, _ Term) error {
 			<-lead.Done()
 			if ended.IsZero() {
 				ended = time.Now()
@@ -499,7 +502,8 @@ func TestALeaderThatFailsEndsTheRun(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
 		broken := errors.New("broken")
-		if err := New(Config{Owner: "c"}, s, quiet).Run(t.Context(), func(context.Context, Term) error { return broken }); !errors.Is(err, broken) {
+		if err := New(Config{Owner: "c"}, s, quiet).Run(t.Context(),
+			func(context.Context, Term) error { return broken }); !errors.Is(err, broken) {
 			t.Errorf("run: %v, want the error from lead", err)
 		}
 		if _, err := s.Get(t.Context(), Key); !errors.Is(err, store.ErrNotFound) {
@@ -555,7 +559,9 @@ func TestTermsNeverOverlapInTheStore(t *testing.T) {
 					_ = e.Run(ctx, func(lead context.Context, term Term) error {
 						for n := 0; lead.Err() == nil && n < 20; n++ {
 							// Deliberately ignore the term's context, to simulate a write that is in flight when the leader is deposed.
-							_, _ = s.Commit(ctx, store.Txn{If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: mark, Value: &spec.Blob{Data: fmt.Append(nil, term.Revision)}}}})
+							_, _ = s.Commit(ctx, store.Txn{
+								If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: mark, Value: &spec.Blob{Data: fmt.Append(nil, term.Revision)}}},
+							})
 							time.Sleep(500 * time.Millisecond)
 						}
 						return nil

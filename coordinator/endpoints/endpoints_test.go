@@ -32,7 +32,7 @@ type fataler interface {
 	Fatalf(format string, args ...any)
 }
 
-func begin(t fataler) *world {
+func newWorld(t fataler) *world {
 	w := &world{t: t, store: memory.New()}
 	w.cache = store.NewCache(w.store, slog.New(slog.DiscardHandler))
 	w.table = New(w.cache)
@@ -72,8 +72,8 @@ func serviceKey(n string) store.Key {
 	return store.Key{Family: store.Services, Namespace: "default", Name: n}
 }
 
-// shown formats the endpoints of a Service, and marks unready ones with "!".
-func (w *world) shown(service string) string {
+// formatEndpoints formats the endpoints of a Service, and marks unready ones with "!".
+func (w *world) formatEndpoints(service string) string {
 	e, ok := w.table.Get(name(service))
 	if !ok {
 		return "none"
@@ -92,11 +92,11 @@ func (w *world) shown(service string) string {
 	return strings.Join(all, ", ")
 }
 
-func (w *world) becomes(service, want string) {
+func (w *world) waitForEndpoints(service, want string) {
 	w.t.Helper()
-	for end := time.Now().Add(10 * time.Second); w.shown(service) != want; {
+	for end := time.Now().Add(10 * time.Second); w.formatEndpoints(service) != want; {
 		if time.Now().After(end) {
-			w.t.Fatalf("endpoints of %s are %q, want %q", service, w.shown(service), want)
+			w.t.Fatalf("endpoints of %s are %q, want %q", service, w.formatEndpoints(service), want)
 		}
 		<-time.After(time.Millisecond)
 	}
@@ -124,54 +124,60 @@ func (w *world) report(n string, epoch int64, ip string, ready bool, phase spec.
 }
 
 func TestEndpointFollowsPodReadinessAndDeletion(t *testing.T) {
-	w := begin(t)
+	w := newWorld(t)
 	defer w.stop()
 	app := map[string]string{"app": "web"}
 	w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.ServiceSpec{
 		Selector: app, Ports: []spec.ServicePort{
-			{Name: "http", Protocol: "TCP", Port: 80, Target: spec.PortRef{Name: "web"}}, {Name: "more", Protocol: "TCP", Port: 9, Target: spec.PortRef{Number: 99}},
+			{Name: "http", Protocol: "TCP", Port: 80, Target: spec.PortRef{Name: "web"}}, {
+				Name: "more", Protocol: "TCP", Port: 9, Target: spec.PortRef{Number: 99},
+			},
 		},
 	}})
-	w.put(serviceKey("all"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "all"}, Spec: spec.ServiceSpec{Selector: app, PublishNotReady: true}})
+	w.put(serviceKey("all"), &spec.Service{
+		Meta: spec.Meta{Namespace: "default", Name: "all"}, Spec: spec.ServiceSpec{Selector: app, PublishNotReady: true},
+	})
 	w.put(serviceKey("no-selector"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "no-selector"}})
-	w.becomes("web", "")
+	w.waitForEndpoints("web", "")
 	p := w.pod("a", app, spec.Port{Name: "web", Number: 8080, Protocol: "TCP"})
 	w.pod("other", map[string]string{"app": "db"})
 	w.report("other", w.bind("other", "n1"), "10.0.0.9", true, spec.PhaseRunning)
 	epoch := w.bind("a", "n1")
 	w.report("a", epoch, "10.0.0.1", false, spec.PhaseRunning)
-	w.becomes("web", "!10.0.0.1 http:8080 more:99")
-	w.becomes("all", "10.0.0.1")
+	w.waitForEndpoints("web", "!10.0.0.1 http:8080 more:99")
+	w.waitForEndpoints("all", "10.0.0.1")
 	w.report("a", epoch, "10.0.0.1", true, spec.PhaseRunning)
-	w.becomes("web", "10.0.0.1 http:8080 more:99")
+	w.waitForEndpoints("web", "10.0.0.1 http:8080 more:99")
 	// The node's verdict affects readiness.
 	node := store.Key{Family: store.NodeStatus, Name: "n1"}
 	w.put(node, &spec.NodeStatus{Verdict: spec.VerdictUnreachable, PodsNotReady: true})
-	w.becomes("web", "!10.0.0.1 http:8080 more:99")
+	w.waitForEndpoints("web", "!10.0.0.1 http:8080 more:99")
 	w.put(node, &spec.NodeStatus{Verdict: spec.VerdictReady})
-	w.becomes("web", "10.0.0.1 http:8080 more:99")
+	w.waitForEndpoints("web", "10.0.0.1 http:8080 more:99")
 	// A terminating pod is unready even before it has stopped.
 	p = p.Clone()
 	p.DeleteTime = time.Now()
 	w.put(store.PodKey(name("a")), p)
-	w.becomes("web", "!10.0.0.1 http:8080 more:99")
-	w.becomes("all", "10.0.0.1")
+	w.waitForEndpoints("web", "!10.0.0.1 http:8080 more:99")
+	w.waitForEndpoints("all", "10.0.0.1")
 	w.report("a", epoch, "10.0.0.1", false, spec.PhaseSucceeded)
-	w.becomes("all", "")
+	w.waitForEndpoints("all", "")
 	w.put(serviceKey("web"), nil)
-	w.becomes("web", "none")
-	if got := w.shown("no-selector"); got != "none" {
+	w.waitForEndpoints("web", "none")
+	if got := w.formatEndpoints("no-selector"); got != "none" {
 		t.Errorf("a Service without a selector has %q", got)
 	}
 }
 
 func TestWatchReportsOnlyChangedServices(t *testing.T) {
-	w := begin(t)
+	w := newWorld(t)
 	defer w.stop()
 	for _, n := range []string{"a", "b"} {
-		w.put(serviceKey(n), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: n}, Spec: spec.ServiceSpec{Selector: map[string]string{"app": n}}})
+		w.put(serviceKey(n), &spec.Service{
+			Meta: spec.Meta{Namespace: "default", Name: n}, Spec: spec.ServiceSpec{Selector: map[string]string{"app": n}},
+		})
 	}
-	w.becomes("b", "")
+	w.waitForEndpoints("b", "")
 	watch := w.table.Watch()
 	defer watch.Close()
 	if names, _ := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("a"), name("b")}) {
@@ -179,7 +185,7 @@ func TestWatchReportsOnlyChangedServices(t *testing.T) {
 	}
 	w.pod("p", map[string]string{"app": "b"})
 	w.report("p", w.bind("p", "n1"), "10.0.0.1", true, spec.PhaseRunning)
-	w.becomes("b", "10.0.0.1")
+	w.waitForEndpoints("b", "10.0.0.1")
 	<-watch.C()
 	if names, revision := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("b")}) || revision == 0 {
 		t.Errorf("changed Services = %v at revision %d, want b", names, revision)
@@ -191,7 +197,7 @@ func TestWatchReportsOnlyChangedServices(t *testing.T) {
 
 func TestIncrementalTableMatchesReference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := begin(t)
+		w := newWorld(t)
 		defer w.stop()
 		epochs := map[string]int64{}
 		app := rapid.SampledFrom([]string{"x", "y"})
@@ -216,9 +222,12 @@ func TestIncrementalTableMatchesReference(t *testing.T) {
 			case 5:
 				epochs[n] = w.bind(n, rapid.SampledFrom([]string{"n1", "n2"}).Draw(t, "node"))
 			case 6, 7:
-				w.report(n, epochs[n], "10.0.0."+n, rapid.Bool().Draw(t, "ready"), rapid.SampledFrom([]spec.Phase{spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"))
+				w.report(n, epochs[n], "10.0.0."+n, rapid.Bool().Draw(t, "ready"),
+					rapid.SampledFrom([]spec.Phase{spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"))
 			case 8:
-				w.put(store.Key{Family: store.NodeStatus, Name: rapid.SampledFrom([]string{"n1", "n2"}).Draw(t, "of")}, &spec.NodeStatus{PodsNotReady: rapid.Bool().Draw(t, "unreachable")})
+				w.put(store.Key{Family: store.NodeStatus, Name: rapid.SampledFrom([]string{"n1", "n2"}).Draw(t, "of")}, &spec.NodeStatus{
+					PodsNotReady: rapid.Bool().Draw(t, "unreachable"),
+				})
 			}
 		}
 		last := w.put(store.Key{Family: store.Config, Name: "end"}, &spec.Blob{})
@@ -226,7 +235,7 @@ func TestIncrementalTableMatchesReference(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, n := range []string{"a", "b", "c"} {
-			w.becomes(n, naive(w.cache.View(), n))
+			w.waitForEndpoints(n, naive(w.cache.View(), n))
 		}
 	})
 }
@@ -255,8 +264,8 @@ func naive(v *store.View, service string) string {
 	return strings.Join(all, ", ")
 }
 
-// routes checks the addresses that nodes get for the Service web, once the table has reached a revision.
-func (w *world) routes(revision int64, want ...string) {
+// checkRoutes checks the addresses that nodes get for the Service web, once the table has reached a revision.
+func (w *world) checkRoutes(revision int64, want ...string) {
 	w.t.Helper()
 	for at := int64(0); at < revision; <-time.After(time.Millisecond) {
 		_, at = w.table.List(func(*spec.Meta) bool { return false })
@@ -271,7 +280,7 @@ func (w *world) routes(revision int64, want ...string) {
 }
 
 func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
-	w, labels := begin(t), map[string]string{"app": "web"}
+	w, labels := newWorld(t), map[string]string{"app": "web"}
 	defer w.stop()
 	w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.ServiceSpec{Selector: labels}})
 	for _, n := range []string{"1", "2"} {
@@ -282,22 +291,22 @@ func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
 		status := &spec.NodeStatus{Verdict: v, Cause: cause, PodsNotReady: v == spec.VerdictLost}
 		return w.put(store.Key{Family: store.NodeStatus, Name: node}, status)
 	}
-	w.routes(judge("1", spec.VerdictUnreachable, "session down"), "10.0.0.1", "10.0.0.2")
-	w.routes(judge("1", spec.VerdictUnreachable, "renewals late"), "10.0.0.2")
+	w.checkRoutes(judge("1", spec.VerdictUnreachable, "session down"), "10.0.0.1", "10.0.0.2")
+	w.checkRoutes(judge("1", spec.VerdictUnreachable, "renewals late"), "10.0.0.2")
 	if n := w.table.Route(name("web")).Unreachable; n != 1 {
 		t.Errorf("%d unreachable, want 1", n)
 	}
-	w.routes(judge("2", spec.VerdictUnreachable, "renewals late"), "10.0.0.1", "10.0.0.2")
-	w.routes(judge("2", spec.VerdictLost, ""), "10.0.0.1")
+	w.checkRoutes(judge("2", spec.VerdictUnreachable, "renewals late"), "10.0.0.1", "10.0.0.2")
+	w.checkRoutes(judge("2", spec.VerdictLost, ""), "10.0.0.1")
 }
 
 func TestWrittenEndpointsCountOnlyWithoutASelector(t *testing.T) {
-	w, meta := begin(t), spec.Meta{Namespace: "default", Name: "web"}
+	w, meta := newWorld(t), spec.Meta{Namespace: "default", Name: "web"}
 	defer w.stop()
 	key := store.Key{Family: store.Endpoints, Namespace: "default", Name: "web"}
 	w.put(key, &spec.Endpoints{Meta: meta, Endpoints: []spec.Endpoint{{IP: "192.0.2.1", Ready: true}, {IP: "192.0.2.2"}}})
-	w.becomes("web", "192.0.2.1, !192.0.2.2")
-	w.routes(w.put(serviceKey("web"), &spec.Service{Meta: meta, Spec: spec.ServiceSpec{Selector: map[string]string{"a": "b"}}}))
-	w.routes(w.put(serviceKey("web"), &spec.Service{Meta: meta}), "192.0.2.1")
-	w.routes(w.put(key, nil))
+	w.waitForEndpoints("web", "192.0.2.1, !192.0.2.2")
+	w.checkRoutes(w.put(serviceKey("web"), &spec.Service{Meta: meta, Spec: spec.ServiceSpec{Selector: map[string]string{"a": "b"}}}))
+	w.checkRoutes(w.put(serviceKey("web"), &spec.Service{Meta: meta}), "192.0.2.1")
+	w.checkRoutes(w.put(key, nil))
 }

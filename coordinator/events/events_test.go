@@ -14,15 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// counted is a store whose commits are counted, and may fail.
-type counted struct {
+// countingStore is a store whose commits are counted, and may fail.
+type countingStore struct {
 	*memory.Store
 	sizes  []int
 	grants int
 	fail   error
 }
 
-func (c *counted) Commit(ctx context.Context, t store.Txn) (int64, error) {
+func (c *countingStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	c.sizes = append(c.sizes, len(t.Then))
 	if c.fail != nil {
 		return 0, c.fail
@@ -30,15 +30,15 @@ func (c *counted) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return c.Store.Commit(ctx, t)
 }
 
-func (c *counted) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, error) {
+func (c *countingStore) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, error) {
 	c.grants++
 	return c.Store.Grant(ctx, ttl)
 }
 
 // bubble runs f with a writer in fake time; run starts it.
-func bubble(t *testing.T, f func(w *Writer, s *counted, run func())) {
+func bubble(t *testing.T, f func(w *Writer, s *countingStore, run func())) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &counted{Store: memory.New()}
+		s := &countingStore{Store: memory.New()}
 		w := New(s, slog.New(slog.DiscardHandler))
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
@@ -62,7 +62,7 @@ func event(name string, count int32) spec.Event {
 	return spec.Event{Meta: spec.Meta{Namespace: "default", Name: name}, Count: count}
 }
 
-func stored(t *testing.T, s *counted, name string) (int32, bool) {
+func stored(t *testing.T, s *countingStore, name string) (int32, bool) {
 	t.Helper()
 	rec, err := s.Get(t.Context(), store.Key{Family: store.Events, Namespace: "default", Name: name})
 	if errors.Is(err, store.ErrNotFound) {
@@ -75,7 +75,7 @@ func stored(t *testing.T, s *counted, name string) (int32, bool) {
 }
 
 func TestEventsAreBatchedAndLatestVersionWins(t *testing.T) {
-	bubble(t, func(w *Writer, s *counted, run func()) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		for i := range store.MaxOps + 1 {
 			w.Write(event(fmt.Sprint("e", i), 1))
 		}
@@ -93,7 +93,7 @@ func TestEventsAreBatchedAndLatestVersionWins(t *testing.T) {
 }
 
 func TestAnEventLivesOneToTwoHoursWithoutAnythingBeingKeptAlive(t *testing.T) {
-	bubble(t, func(w *Writer, s *counted, run func()) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		run()
 		write := func(name string) {
 			w.Write(event(name, 1))
@@ -126,7 +126,7 @@ func TestAnEventLivesOneToTwoHoursWithoutAnythingBeingKeptAlive(t *testing.T) {
 }
 
 func TestExpiredLeaseIsReplaced(t *testing.T) {
-	bubble(t, func(w *Writer, s *counted, run func()) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		run()
 		w.Write(event("a", 1))
 		synctest.Wait()
@@ -142,7 +142,7 @@ func TestExpiredLeaseIsReplaced(t *testing.T) {
 }
 
 func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
-	bubble(t, func(w *Writer, s *counted, run func()) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		all := make([]spec.Event, queueSize+7)
 		for i := range all {
 			all[i] = event(fmt.Sprint("e", i), 1)
@@ -164,7 +164,7 @@ func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
 }
 
 func TestFailedWriteDoesNotBlockLaterEvents(t *testing.T) {
-	bubble(t, func(w *Writer, s *counted, run func()) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		run()
 		s.fail = store.ErrFull
 		w.Write(event("a", 1))

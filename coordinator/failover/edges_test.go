@@ -11,7 +11,7 @@ func TestVerdictEdgeCases(t *testing.T) {
 	silent := Witness{Member: "w0", Guard: GuardSilent}
 	for _, c := range []struct {
 		name  string
-		signs func(*Signals)
+		setup func(*Signals)
 		want  spec.Verdict
 	}{
 		{"the guard reports to a witness that nothing runs", func(s *Signals) {
@@ -27,7 +27,7 @@ func TestVerdictEdgeCases(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(4, 1)
 			f.silent["n1"] = true
-			c.signs(f.node("n1"))
+			c.setup(f.node("n1"))
 			f.tick(MaxRenewalAge + 100*ms)
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s", got, c.want)
@@ -39,7 +39,7 @@ func TestVerdictEdgeCases(t *testing.T) {
 func TestSmallLoopLagIsNotCompensated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.late, f.silent["n1"] = MaxLoopLag, true
-	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
 }
@@ -49,7 +49,7 @@ func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f.late = time.Hour
 	f.tick(time.Hour)
 	f.late, f.silent["n1"] = 0, true
-	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s, want Unreachable: past lag must not excuse later silence", f.node("n1").Stored)
 	}
 }
@@ -62,10 +62,10 @@ func TestFlappingPenaltyIsAtMostHalfAnHour(t *testing.T) {
 		f.reconnect("n1")
 		f.tick(sec)
 	}
-	if f.pass(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
+	if f.runFor(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty ended too early")
 	}
-	if f.pass(2 * sec); f.plan.Flapping["n1"] {
+	if f.runFor(2 * sec); f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty lasts too long")
 	}
 }
@@ -73,7 +73,7 @@ func TestFlappingPenaltyIsAtMostHalfAnHour(t *testing.T) {
 func TestResponseOfMachineConfirmsItsLoss(t *testing.T) {
 	for _, g := range []GuardResult{GuardRefused, GuardNothingLeft} {
 		f := newFleet(9, 1)
-		f.pass(sec)
+		f.runFor(sec)
 		for i := range 4 {
 			f.cut(f.nodes[i].Node, g)
 		}
@@ -85,7 +85,7 @@ func TestResponseOfMachineConfirmsItsLoss(t *testing.T) {
 
 func TestAFreezeThawsWhenALostNodesMachineAnswers(t *testing.T) {
 	f := freeze(t)
-	f.pass(2 * time.Minute)
+	f.runFor(2 * time.Minute)
 	f.node("n1").Guard = GuardAgentRuns // alive, but cut off from the coordinator
 	if p := f.tick(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, evacuate %v", p.Frozen, p.Evacuate)
@@ -113,7 +113,7 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	f.reconnect("n3")
 	s := f.node("n1")
 	s.Guard = GuardAgentRuns
-	if f.pass(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
+	if f.runFor(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
 		t.Errorf("%s, evacuate %v, although the lease may still be valid", s.Stored, f.plan.Evacuate)
 	}
 	s.LeaseExpired = true
@@ -128,10 +128,10 @@ func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
 		f := newFleet(3, 1)
 		f.cut("n3", guard, "")
 		f.node("n3").Connected = true
-		f.pass(3 * sec)
+		f.runFor(3 * sec)
 		f.cut("n1", GuardUnknown)
 		f.cut("n2", GuardUnknown)
-		f.pass(500 * ms)
+		f.runFor(500 * ms)
 		f.reconnect("n1")
 		f.reconnect("n2")
 		if !f.tick(100 * ms).Reconnected {

@@ -41,7 +41,8 @@ func newFleet(n, domains int) *fleet {
 			domain = fmt.Sprint("zone", i%domains)
 		}
 		f.nodes = append(f.nodes, Signals{
-			Node: fmt.Sprint("n", i+1), Domain: domain, Connected: true, LastSeen: f.now, Member: "alive", Responded: -1, HasPods: true, Stored: spec.VerdictReady,
+			Node: fmt.Sprint("n", i+1), Domain: domain, Connected: true, LastSeen: f.now, Member: "alive",
+			Responded: -1, HasPods: true, Stored: spec.VerdictReady,
 		})
 	}
 	f.tick(0)
@@ -66,7 +67,9 @@ func (f *fleet) tick(d time.Duration) Plan {
 			s.LastSeen = f.now
 		}
 	}
-	f.plan = f.Decide(Input{Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.late, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free})
+	f.plan = f.Decide(Input{
+		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.late, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free,
+	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
 		s.Stored, s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Verdict, st.Cause, st.PodsNotReady, st.Frozen
@@ -75,8 +78,8 @@ func (f *fleet) tick(d time.Duration) Plan {
 	return f.plan
 }
 
-// pass calls Decide every 100 ms for d.
-func (f *fleet) pass(d time.Duration) Plan {
+// runFor calls Decide every 100 ms for d.
+func (f *fleet) runFor(d time.Duration) Plan {
 	for end := f.now + d; f.now < end; {
 		f.tick(100 * ms)
 	}
@@ -112,7 +115,7 @@ func TestVerdicts(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name   string
-		signs  func(*Signals)
+		setup  func(*Signals)
 		after  time.Duration
 		want   spec.Verdict
 		leaves string
@@ -121,9 +124,18 @@ func TestVerdicts(t *testing.T) {
 		{"on time, but dead in gossip", func(s *Signals) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
 		{"late", func(*Signals) {}, 1700 * ms, spec.VerdictUnreachable, ""},
 		{"session down", down, 100 * ms, spec.VerdictUnreachable, ""},
-		{"session down, and no witness has responded yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
-		{"the guard reports a running agent", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
-		{"running agent, lease expired", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
+		{
+			"session down, and no witness has responded yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent },
+			sec, spec.VerdictUnreachable, "",
+		},
+		{
+			"the guard reports a running agent", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns },
+			5 * sec, spec.VerdictUnreachable, "",
+		},
+		{
+			"running agent, lease expired", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true },
+			13 * sec, spec.VerdictLost, "Lost",
+		},
 		{"a witness reaches the agent", func(s *Signals) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", AgentAnswered: true})
@@ -133,16 +145,34 @@ func TestVerdicts(t *testing.T) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", Guard: GuardAgentDown})
 		}, 9 * sec, spec.VerdictAgentDown, ""},
-		{"agent down for longer than the grace", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, grace, spec.VerdictLost, "AgentDown"},
-		{"agent down for an announced restart", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec }, grace, spec.VerdictAgentDown, ""},
-		{"the guard reports that nothing runs", func(s *Signals) { s.Connected, s.Guard = false, GuardNothingLeft }, 500 * ms, spec.VerdictLost, "Lost"},
+		{
+			"agent down for longer than the grace", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown },
+			grace, spec.VerdictLost, "AgentDown",
+		},
+		{
+			"agent down for an announced restart", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec },
+			grace, spec.VerdictAgentDown, "",
+		},
+		{
+			"the guard reports that nothing runs", func(s *Signals) { s.Connected, s.Guard = false, GuardNothingLeft },
+			500 * ms, spec.VerdictLost, "Lost",
+		},
 		{"connection refused", func(s *Signals) { s.Connected, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
 		{"witnesses in two zones confirm", func(s *Signals) { silentTo("a", "b")(s); s.Responded = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"two witnesses in one zone confirm, a third is pending", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 }, 500 * ms, spec.VerdictUnreachable, ""},
+		{
+			"two witnesses in one zone confirm, a third is pending", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 },
+			500 * ms, spec.VerdictUnreachable, "",
+		},
 		{"all witnesses confirm", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
 		{"no response from the guard or any witness", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
-		{"witnesses confirm before the leader's own check", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown }, 500 * ms, spec.VerdictUnreachable, ""},
-		{"dead in gossip, and no witness responds", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent }, 5 * sec, spec.VerdictUnreachable, ""},
+		{
+			"witnesses confirm before the leader's own check", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown },
+			500 * ms, spec.VerdictUnreachable, "",
+		},
+		{
+			"dead in gossip, and no witness responds", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent },
+			5 * sec, spec.VerdictUnreachable, "",
+		},
 		{"dead in gossip, lease expired", func(s *Signals) {
 			s.Connected, s.Member, s.Guard, s.LeaseExpired = false, "dead", GuardSilent, true
 		}, 13 * sec, spec.VerdictLost, "Lost"},
@@ -150,7 +180,7 @@ func TestVerdicts(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(4, 1)
 			f.silent["n1"] = true
-			c.signs(f.node("n1"))
+			c.setup(f.node("n1"))
 			p := f.tick(c.after)
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s: %+v", got, c.want, p.Status["n1"])
@@ -182,7 +212,7 @@ func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 	} {
 		f := newFleet(4, 1)
 		f.cut("n1", c.guard)
-		f.pass(c.after)
+		f.runFor(c.after)
 		if got := f.node("n1").StoredNotReady; got != c.want {
 			t.Errorf("guard %d after %v: %v, want %v", c.guard, c.after, got, c.want)
 		}
@@ -196,12 +226,12 @@ func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)
-	f.pass(3 * grace) // the lease has not expired yet
+	f.runFor(3 * grace) // the lease has not expired yet
 	f.node("n1").Guard = GuardAgentDown
-	if f.pass(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
+	if f.runFor(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
 		t.Errorf("within the grace: %s, evacuate %v", f.node("n1").Stored, f.plan.Evacuate)
 	}
-	if f.pass(300 * ms); f.plan.Evacuate["n1"] == "" {
+	if f.runFor(300 * ms); f.plan.Evacuate["n1"] == "" {
 		t.Errorf("after the grace: %s, and its pods stay", f.node("n1").Stored)
 	}
 }
@@ -209,7 +239,7 @@ func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)
-	f.pass(NotReadyAfter + 100*ms)
+	f.runFor(NotReadyAfter + 100*ms)
 	f.node("n1").StoredNotReady = false // the write has failed
 	if f.tick(100 * ms); !f.node("n1").StoredNotReady {
 		t.Error("the failed write is not retried")
@@ -235,7 +265,7 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	}
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
-	f.pass(MaxRenewalAge + 500*ms)
+	f.runFor(MaxRenewalAge + 500*ms)
 	s.StoredCause = "session down" // the cause from before the guard responded
 	if f.tick(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
@@ -249,9 +279,9 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 func TestSteadyFleetCausesNoWrites(t *testing.T) {
 	f := newFleet(5, 1)
 	f.cut("n5", GuardRefused)
-	f.pass(sec)
+	f.runFor(sec)
 	f.writes = 0
-	if f.pass(30 * sec); f.writes != 0 {
+	if f.runFor(30 * sec); f.writes != 0 {
 		t.Errorf("%d writes", f.writes)
 	}
 }
@@ -264,7 +294,7 @@ func TestLoopLagDoesNotMakeNodesLate(t *testing.T) {
 		t.Errorf("the leader's own lag changed statuses: %+v", f.plan.Status)
 	}
 	f.late = 0
-	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Error("the silent node does not become Unreachable after the lag")
 	}
 }
@@ -288,11 +318,11 @@ func TestRestartKeepsVerdictsOfReconnectingAgents(t *testing.T) {
 		t.Error("its guard is not checked during the wait")
 	}
 	f.node("n1").Guard, f.node("n2").Guard, f.node("n3").Guard = GuardAgentRuns, GuardAgentRuns, GuardAgentRuns
-	f.pass(4800 * ms)
+	f.runFor(4800 * ms)
 	for _, n := range []string{"n1", "n2", "n3"} {
 		f.reconnect(n)
 	}
-	f.pass(sec)
+	f.runFor(sec)
 	if f.writes != 0 {
 		t.Errorf("%d verdicts written", f.writes)
 	}
@@ -304,11 +334,11 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 		every       time.Duration
 		unreachable time.Duration // after the restart, 0 for never
 	}{
-		"all reconnect one by one":                {7, 7, 4 * sec, 0},
-		"all but one reconnect":       {11, 10, 800 * ms, 8*sec + reconnectWait},
-		"the pause between reconnects is too long":               {10, 10, reconnectWait + 200*ms, reconnectWait},
-		"reconnects continue past the limit": {40, 40, 4 * sec, maxReconnectWait},
-		"running agents never reconnect":          {3, 0, sec, reconnectWait},
+		"all reconnect one by one":                 {7, 7, 4 * sec, 0},
+		"all but one reconnect":                    {11, 10, 800 * ms, 8*sec + reconnectWait},
+		"the pause between reconnects is too long": {10, 10, reconnectWait + 200*ms, reconnectWait},
+		"reconnects continue past the limit":       {40, 40, 4 * sec, maxReconnectWait},
+		"running agents never reconnect":           {3, 0, sec, reconnectWait},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -343,10 +373,10 @@ func TestReconnectWaitGrowsWithFleetSize(t *testing.T) {
 		f.nodes[i].Guard = GuardAgentRuns
 	}
 	limit := reconnectWait + nodes*reconnectWaitPerNode
-	if f.pass(limit - 200*ms); f.writes != 0 {
+	if f.runFor(limit - 200*ms); f.writes != 0 {
 		t.Errorf("%d verdicts written within %v", f.writes, limit)
 	}
-	if f.pass(400 * ms); f.writes != nodes {
+	if f.runFor(400 * ms); f.writes != nodes {
 		t.Errorf("%d verdicts written after %v, though no agent has reconnected", f.writes, limit)
 	}
 }
@@ -356,12 +386,12 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 		nodes    int
 		expected bool // one more node reconnects in each pass
 		member   string
-		patient  time.Duration
+		timeout  time.Duration
 	}{
-		"other nodes are reconnecting":                      {2000, true, "alive", MaxRenewalAge + maxGrace},
-		"small fleet":                     {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
-		"no more nodes reconnect":          {2000, false, "alive", MaxRenewalAge},
-		"dead in gossip": {2000, true, "dead", MaxRenewalAge},
+		"other nodes are reconnecting": {2000, true, "alive", MaxRenewalAge + maxGrace},
+		"small fleet":                  {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
+		"no more nodes reconnect":      {2000, false, "alive", MaxRenewalAge},
+		"dead in gossip":               {2000, true, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -373,7 +403,7 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 				f.reconnect(fmt.Sprint("n", i))
 			}
 			f.tick(100 * ms)
-			f.pass(maxGrace)
+			f.runFor(maxGrace)
 		}
 		s := f.node("n1")
 		s.Member, f.silent["n1"] = c.member, true
@@ -384,8 +414,8 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 			}
 			f.tick(100 * ms)
 		}
-		if d := f.now - heard - c.patient; d < 0 || d > 200*ms {
-			t.Errorf("%s: it was unreachable after %v, want %v", name, f.now-heard, c.patient)
+		if d := f.now - heard - c.timeout; d < 0 || d > 200*ms {
+			t.Errorf("%s: it was unreachable after %v, want %v", name, f.now-heard, c.timeout)
 		}
 	}
 }
@@ -396,8 +426,8 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 		member string
 		after  time.Duration // time since the restart
 	}{
-		"large fleet":                 {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
-		"small fleet":                     {20, "alive", MaxRenewalAge},
+		"large fleet":    {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
+		"small fleet":    {20, "alive", MaxRenewalAge},
 		"dead in gossip": {2000, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
@@ -424,7 +454,7 @@ func TestRestartedCoordinatorDetectsNodesThatDiedDuringRestart(t *testing.T) {
 	f.reconnect("n2")
 	f.reconnect("n3")
 	f.cut("n1", GuardSilent, "", "")
-	f.pass(MaxRenewalAge + 200*ms)
+	f.runFor(MaxRenewalAge + 200*ms)
 	if f.node("n1").Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
@@ -433,7 +463,7 @@ func TestRestartedCoordinatorDetectsNodesThatDiedDuringRestart(t *testing.T) {
 func TestInheritedVerdictMovesNoPodsUntilRechecked(t *testing.T) {
 	f := newFleet(3, 1)
 	f.cut("n1", GuardSilent, "", "")
-	f.pass(sec)
+	f.runFor(sec)
 	f.restart()
 	f.tick(0)
 	for _, n := range []string{"n2", "n3"} {
@@ -442,7 +472,7 @@ func TestInheritedVerdictMovesNoPodsUntilRechecked(t *testing.T) {
 	s := f.node("n1")
 	for _, g := range []GuardResult{GuardUnknown, GuardSilent} { // the witnesses have not answered
 		s.Guard, s.Member = g, "alive"
-		if f.pass(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
+		if f.runFor(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
 			t.Errorf("guard %d: %s, not ready %v, evacuate %v", g, s.Stored, s.StoredNotReady, f.plan.Evacuate)
 		}
 	}
@@ -456,7 +486,7 @@ func TestNodeWithoutPodsIsNotEvacuated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.node("n1").HasPods = false
 	f.cut("n1", GuardRefused)
-	if f.pass(sec); len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
+	if f.runFor(sec); len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
 		t.Errorf("evacuate %v, counted %v", f.plan.Evacuate, f.Tracker.nodes["n1"].losses)
 	}
 }
@@ -465,7 +495,7 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	f := newFleet(3, 1)
 	lose := func() {
 		f.cut("n1", GuardRefused)
-		f.pass(sec)
+		f.runFor(sec)
 		f.node("n1").Guard = GuardAgentRuns // a brief response does not start a new outage
 		f.tick(100 * ms)
 		f.node("n1").Guard = GuardRefused
@@ -491,7 +521,7 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 			t.Errorf("penalty of %v, want %v", got, want)
 		}
 	}
-	f.pass(11 * time.Minute)
+	f.runFor(11 * time.Minute)
 	lose()
 	if flaps() != 0 {
 		t.Error("penalty for the first loss after a stable period")
@@ -507,14 +537,14 @@ func TestFlappingPenaltyCountsFromReconnect(t *testing.T) {
 	f := newFleet(3, 1)
 	for range 3 {
 		f.cut("n1", GuardRefused)
-		f.pass(100 * sec)
+		f.runFor(100 * sec)
 		f.reconnect("n1")
 		f.tick(100 * ms)
 	}
-	if f.pass(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
+	if f.runFor(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty ended too early")
 	}
-	if f.pass(2 * sec); f.plan.Flapping["n1"] {
+	if f.runFor(2 * sec); f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty lasts too long")
 	}
 }
@@ -562,7 +592,7 @@ func TestCircuitBreaker(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%d nodes of %d domains, %d lost, confirmed %v", c.nodes, c.domains, c.lost, c.confirmed), func(t *testing.T) {
 			f := newFleet(c.nodes, c.domains)
-			f.pass(5 * sec)
+			f.runFor(5 * sec)
 			for i := range c.lost {
 				var w []string
 				for j := c.lost; j < c.nodes && (c.confirmed || len(w) == 0); j++ {
@@ -570,7 +600,7 @@ func TestCircuitBreaker(t *testing.T) {
 				}
 				f.cut(f.nodes[i].Node, GuardSilent, w...)
 			}
-			p, why := f.pass(5*sec), fmt.Sprintf("%d of %d nodes lost", c.lost, c.nodes)
+			p, why := f.runFor(5*sec), fmt.Sprintf("%d of %d nodes lost", c.lost, c.nodes)
 			if c.lost == c.nodes {
 				why = fmt.Sprintf("reaches 0 of %d other machines", c.nodes)
 			}
@@ -601,7 +631,7 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 		{[]string{"zone2", "zone0"}, true}, // witnesses in the lost node's own zone do not count
 	} {
 		f := newFleet(9, 3)
-		f.pass(sec)
+		f.runFor(sec)
 		for _, n := range []string{"n1", "n2", "n4", "n5"} {
 			w := c.witnesses
 			if f.node(n).Domain == "zone1" && len(w) == 2 && w[1] == "zone0" {
@@ -618,7 +648,7 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 	for confirm, frozen := range map[int]bool{3: true, 4: false} { // out of seven members in other zones
 		f := newFleet(12, 3)
-		f.pass(sec)
+		f.runFor(sec)
 		var w []string
 		for range confirm {
 			w = append(w, "zone2")
@@ -643,7 +673,7 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	for _, domains := range []int{1, 3} {
 		for confirm, frozen := range map[int]bool{7: true, 8: false} { // out of 15 witnesses
 			f := newFleet(300, domains)
-			f.pass(sec)
+			f.runFor(sec)
 			w := slices.Repeat([]string{"elsewhere"}, confirm)
 			for i := range 110 {
 				f.cut(f.nodes[i].Node, GuardSilent, w...)
@@ -659,7 +689,7 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 func freeze(t *testing.T) *fleet {
 	t.Helper()
 	f := newFleet(9, 1)
-	f.pass(sec)
+	f.runFor(sec)
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
@@ -671,7 +701,7 @@ func freeze(t *testing.T) *fleet {
 
 func TestAFreezeOutlastsItsWindow(t *testing.T) {
 	f := freeze(t)
-	if f.pass(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	if f.runFor(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.plan.Check["n1"] < 5 {
@@ -681,9 +711,9 @@ func TestAFreezeOutlastsItsWindow(t *testing.T) {
 
 func TestAFreezeThawsWhenEnoughAnswer(t *testing.T) {
 	f := freeze(t)
-	f.pass(2 * time.Minute)
+	f.runFor(2 * time.Minute)
 	f.reconnect("n1")
-	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
+	if f.runFor(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -703,7 +733,7 @@ func TestResumeUnfreezesFailover(t *testing.T) {
 	if !f.Resume(f.now) {
 		t.Fatal("there was nothing to resume")
 	}
-	if f.pass(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
+	if f.runFor(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.Resume(f.now) {
@@ -713,7 +743,7 @@ func TestResumeUnfreezesFailover(t *testing.T) {
 
 func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 	f := freeze(t)
-	f.pass(10 * time.Minute)
+	f.runFor(10 * time.Minute)
 	again := func() {
 		f.restart()
 		f.tick(0)
@@ -724,7 +754,7 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 				f.reconnect(f.nodes[i].Node)
 			}
 		}
-		f.pass(2 * time.Minute)
+		f.runFor(2 * time.Minute)
 	}
 	if again(); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
@@ -738,7 +768,7 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 
 func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 	f := newFleet(9, 1)
-	f.pass(sec)
+	f.runFor(sec)
 	cut := func(leaseOver bool) {
 		for i := range 6 {
 			f.cut(f.nodes[i].Node, GuardAgentRuns) // cut off from the coordinator only
@@ -746,7 +776,7 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 		}
 	}
 	cut(true)
-	if f.pass(2 * time.Minute); f.plan.Frozen == "" {
+	if f.runFor(2 * time.Minute); f.plan.Frozen == "" {
 		t.Fatal("not frozen")
 	}
 	f.restart()
@@ -755,9 +785,9 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 		f.reconnect(f.nodes[i].Node)
 	}
 	cut(false) // after a restart, leases count as valid again
-	f.pass(12 * sec)
+	f.runFor(12 * sec)
 	cut(true)
-	if f.pass(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	if f.runFor(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -769,9 +799,9 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 		}
 	}
 	f := freeze(t)
-	f.pass(2 * time.Minute)
+	f.runFor(2 * time.Minute)
 	confirm(f)
-	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+	if f.runFor(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
 		t.Errorf("after a long freeze: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.restart()
@@ -780,18 +810,20 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 	for i := 4; i < 9; i++ {
 		f.reconnect(f.nodes[i].Node)
 	}
-	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+	if f.runFor(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
 		t.Errorf("under a new leader: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.node("n1").HasPods, f.node("n2").HasPods = false, false
-	if f.pass(sec); len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
+	if f.runFor(sec); len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
 		t.Errorf("finally: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
 func TestWitnessReportsExpire(t *testing.T) {
 	heard, silent := Witness{At: 100 * sec, AgentAnswered: true}, Witness{At: 100 * sec, Guard: GuardSilent}
-	for after, want := range map[time.Duration][4]bool{9 * sec: {false, false, false, true}, 14 * sec: {}, 15 * sec: {true, false, true, false}} {
+	for after, want := range map[time.Duration][4]bool{
+		9 * sec: {false, false, false, true}, 14 * sec: {}, 15 * sec: {true, false, true, false},
+	} {
 		now := 100*sec + after
 		if got := [4]bool{heard.Expired(now), heard.Reusable(now), silent.Expired(now), silent.Reusable(now)}; got != want {
 			t.Errorf("after %v: %v, want %v", after, got, want)
@@ -812,7 +844,7 @@ func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 		{"the zone is lost, and half of the others do not reach the coordinator", 95, 95, true},
 	} {
 		f := newFleet(300, 1)
-		f.pass(sec)
+		f.runFor(sec)
 		thawed := false
 		for range 300 { // 300 rounds are 50 minutes
 			for i := range 110 {
@@ -849,7 +881,7 @@ func TestBreakerCountsNodesUnreachableUnderPreviousLeader(t *testing.T) {
 	for i := range 5 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if f.pass(5 * sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	if f.runFor(5 * sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -858,9 +890,9 @@ func TestBreakerIgnoresOldLossesAndDeletedNodes(t *testing.T) {
 	f := newFleet(6, 1)
 	f.cut("n1", GuardRefused)
 	f.cut("n2", GuardRefused)
-	f.pass(2 * time.Minute)
+	f.runFor(2 * time.Minute)
 	f.cut("n3", GuardSilent, "", "", "")
-	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
+	if f.runFor(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.nodes = f.nodes[2:]
@@ -951,10 +983,10 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 9).Draw(t, "nodes")
 		f := newFleet(n, rapid.IntRange(1, 3).Draw(t, "domains"))
-		f.pass(time.Duration(rapid.IntRange(0, 20).Draw(t, "calm")) * 100 * ms)
+		f.runFor(time.Duration(rapid.IntRange(0, 20).Draw(t, "calm")) * 100 * ms)
 		name := f.nodes[rapid.IntRange(0, n-1).Draw(t, "which")].Node
 		f.silent[name] = true // its connection is not reset
-		f.pass(MaxRenewalAge + 100*ms)
+		f.runFor(MaxRenewalAge + 100*ms)
 		if f.plan.Check[name] == 0 {
 			t.Fatal("the node is not checked")
 		}

@@ -110,7 +110,7 @@ func (w *network) step(d time.Duration) {
 		w.silent[s.Node] = true // this function sets LastSeen itself
 		s.LeaseExpired = now-max(s.LastSeen, w.began) >= lease+margin
 		w.updateGossip(i, now)
-		w.test(i, now)
+		w.checkNode(i, now)
 	}
 	w.late = max(0, d-100*ms)
 	w.tick(d)
@@ -140,8 +140,8 @@ func (w *network) updateGossip(i int, now time.Duration) {
 	}
 }
 
-// test checks a node's guard and witnesses like package leader.
-func (w *network) test(i int, now time.Duration) {
+// checkNode checks a node's guard and witnesses like package leader.
+func (w *network) checkNode(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	if w.plan.Check[s.Node] == 0 {
 		s.Guard, s.Witnesses, s.Responded, p.tested = GuardUnknown, nil, -1, never
@@ -239,9 +239,10 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
-		w := newNetwork(n, rapid.IntRange(0, 1).Draw(t, "local"), rapid.IntRange(1, 3).Draw(t, "domains"), func(limit time.Duration) time.Duration {
-			return time.Duration(r.IntN(int(limit/(100*ms)+1))) * 100 * ms
-		})
+		w := newNetwork(n, rapid.IntRange(0, 1).Draw(t, "local"), rapid.IntRange(1, 3).Draw(t, "domains"),
+			func(limit time.Duration) time.Duration {
+				return time.Duration(r.IntN(int(limit/(100*ms)+1))) * 100 * ms
+			})
 		check := func() {
 			if len(w.plan.Evacuate)+len(w.plan.Flapping) > 0 {
 				t.Fatalf("at %v evacuate %v, flapping %v: %+v", w.now, w.plan.Evacuate, w.plan.Flapping, w.nodes)
@@ -274,30 +275,42 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 		name  string
 		nodes int
 		local int                                 // number of leading nodes that run on the coordinator's machine
-		signs map[string]func(f *fleet, n string) // how each missing node fails
+		setup map[string]func(f *fleet, n string) // how each missing node fails
 		leave int
 		why   string // expected reason for the freeze
 	}{
-		{name: "two machines, the other one is silent", nodes: 2, local: 1, signs: away(silent, "n2"), why: "reaches 0 of 1 other machines"},
-		{name: "two machines, the other one has power and no muster", nodes: 2, local: 1, signs: away(refused, "n2"), leave: 1},
-		{name: "two machines, nothing is left on the other one", nodes: 2, local: 1, signs: away(empty, "n2"), leave: 1},
-		{name: "four machines, the others are silent", nodes: 4, local: 1, signs: away(silent, "n2", "n3", "n4"), why: "reaches 0 of 3 other machines"},
-		{name: "four machines, and one other answers", nodes: 4, local: 1, signs: away(silent, "n3", "n4"), why: "reaches 1 of 3 other machines"},
-		{name: "four machines, and the one that answers confirms it", nodes: 4, local: 1, signs: away(confirmed, "n3", "n4"), leave: 2},
-		{name: "three machines, the third confirms it", nodes: 3, local: 1, signs: away(confirmed, "n2"), leave: 1},
-		{name: "no agent on the coordinator's machine", nodes: 3, signs: away(silent, "n1", "n2", "n3"), why: "reaches 0 of 3 other machines"},
-		{name: "agents run, and their sessions do not get through", nodes: 2, signs: away(unheard, "n1", "n2"), why: "reaches 0 of 2 other machines"},
-		{name: "all on one machine", nodes: 3, local: 3, signs: away(silent, "n2", "n3"), leave: 2},
+		{name: "two machines, the other one is silent", nodes: 2, local: 1, setup: failNodes(silent, "n2"), why: "reaches 0 of 1 other machines"},
+		{name: "two machines, the other one has power and no muster", nodes: 2, local: 1, setup: failNodes(refused, "n2"), leave: 1},
+		{name: "two machines, nothing is left on the other one", nodes: 2, local: 1, setup: failNodes(empty, "n2"), leave: 1},
+		{
+			name: "four machines, the others are silent", nodes: 4, local: 1,
+			setup: failNodes(silent, "n2", "n3", "n4"), why: "reaches 0 of 3 other machines",
+		},
+		{
+			name: "four machines, and one other answers", nodes: 4, local: 1,
+			setup: failNodes(silent, "n3", "n4"), why: "reaches 1 of 3 other machines",
+		},
+		{name: "four machines, and the one that answers confirms it", nodes: 4, local: 1, setup: failNodes(confirmed, "n3", "n4"), leave: 2},
+		{name: "three machines, the third confirms it", nodes: 3, local: 1, setup: failNodes(confirmed, "n2"), leave: 1},
+		{
+			name: "no agent on the coordinator's machine", nodes: 3, setup: failNodes(silent, "n1", "n2", "n3"),
+			why: "reaches 0 of 3 other machines",
+		},
+		{
+			name: "agents run, and their sessions do not get through", nodes: 2,
+			setup: failNodes(agentCutOff, "n1", "n2"), why: "reaches 0 of 2 other machines",
+		},
+		{name: "all on one machine", nodes: 3, local: 3, setup: failNodes(silent, "n2", "n3"), leave: 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(c.nodes, 1)
 			for i := range c.local {
 				f.nodes[i].Local = true
 			}
-			for name, sign := range c.signs {
+			for name, sign := range c.setup {
 				sign(f, name)
 			}
-			p := f.pass(time.Minute)
+			p := f.runFor(time.Minute)
 			if len(p.Evacuate) != c.leave || !strings.Contains(p.Frozen, c.why) || (p.Frozen == "") != (c.why == "") {
 				t.Errorf("evacuate %v, frozen %q; want %d and %q", p.Evacuate, p.Frozen, c.leave, c.why)
 			}
@@ -307,14 +320,14 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 			if !f.Resume(f.now) {
 				t.Fatal("there is nothing to resume")
 			}
-			if p = f.pass(2 * time.Minute); len(p.Evacuate) != len(c.signs) || p.Frozen != "" {
+			if p = f.runFor(2 * time.Minute); len(p.Evacuate) != len(c.setup) || p.Frozen != "" {
 				t.Errorf("after Resume evacuate %v, frozen %q", p.Evacuate, p.Frozen)
 			}
 		})
 	}
 }
 
-func away(sign func(f *fleet, n string), nodes ...string) map[string]func(f *fleet, n string) {
+func failNodes(sign func(f *fleet, n string), nodes ...string) map[string]func(f *fleet, n string) {
 	all := map[string]func(f *fleet, n string){}
 	for _, n := range nodes {
 		all[n] = sign
@@ -322,11 +335,11 @@ func away(sign func(f *fleet, n string), nodes ...string) map[string]func(f *fle
 	return all
 }
 
-func silent(f *fleet, n string)    { f.cut(n, GuardSilent); f.node(n).LeaseExpired = true }
-func refused(f *fleet, n string)   { f.cut(n, GuardRefused) }
-func empty(f *fleet, n string)     { f.cut(n, GuardNothingLeft) }
-func unheard(f *fleet, n string)   { f.cut(n, GuardAgentRuns); f.node(n).LeaseExpired = true }
-func confirmed(f *fleet, n string) { f.cut(n, GuardSilent, "") }
+func silent(f *fleet, n string)      { f.cut(n, GuardSilent); f.node(n).LeaseExpired = true }
+func refused(f *fleet, n string)     { f.cut(n, GuardRefused) }
+func empty(f *fleet, n string)       { f.cut(n, GuardNothingLeft) }
+func agentCutOff(f *fleet, n string) { f.cut(n, GuardAgentRuns); f.node(n).LeaseExpired = true }
+func confirmed(f *fleet, n string)   { f.cut(n, GuardSilent, "") }
 
 func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	all := func(w *network, works bool) {
@@ -349,7 +362,10 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 				w.run(4 * sec)
 			}
 		}, 2500 * ms},
-		{"node dies during an outage", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) }, reconnectWait},
+		{
+			"node dies during an outage", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) },
+			reconnectWait,
+		},
 		{"node dies when the outage starts", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
 	} {
 		for _, local := range []int{0, 1} {

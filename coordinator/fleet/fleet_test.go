@@ -69,7 +69,8 @@ func TestLookupPodJoinsItsRecords(t *testing.T) {
 	}
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
 	stop := w.put(store.StopKey(name), &spec.Stop{Epoch: epoch, Reason: "move"})
-	if p := w.pod(); p.Node() != "n1" || p.Epoch != epoch || p.Stop == nil || p.Revision != stop || p.PodRevision != rev || p.Current() != nil {
+	if p := w.pod(); p.Node() != "n1" || p.Epoch != epoch || p.Stop == nil ||
+		p.Revision != stop || p.PodRevision != rev || p.Current() != nil {
 		t.Errorf("bound: %+v", p)
 	}
 	held := w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Stopped: true})
@@ -150,7 +151,8 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 	w.put(key(store.Nodes, "n1"), &spec.Node{Meta: spec.Meta{Name: "n1"}})
 	last := w.put(key(store.NodeStatus, "n2"), &spec.NodeStatus{Verdict: spec.VerdictLost})
 	nodes := Nodes(w.cache.View())
-	if len(nodes) != 2 || nodes[0].Name != "n1" || nodes[1].Name != "n2" || nodes[0].Verdict() != "" || nodes[1].Verdict() != spec.VerdictLost {
+	if len(nodes) != 2 || nodes[0].Name != "n1" || nodes[1].Name != "n2" ||
+		nodes[0].Verdict() != "" || nodes[1].Verdict() != spec.VerdictLost {
 		t.Fatalf("%+v", nodes)
 	}
 	n := nodes[1]

@@ -21,7 +21,9 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			r.Fatal("an empty store counts as changed")
 		}
 		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") { // with many pods, Update uses regroup instead of rebuildGroups
-			other := spec.Meta{Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"}}
+			other := spec.Meta{
+				Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"},
+			}
 			w.put(store.PodKey(other.Key()), &spec.Pod{Meta: other})
 		}
 		names := rapid.SampledFrom([]spec.ObjectName{{Namespace: "a", Name: "x"}, {Namespace: "a", Name: "y"}, {Namespace: "b", Name: "x"}})
@@ -32,7 +34,9 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				name, node := names.Draw(r, "pod"), nodes.Draw(r, "node")
 				uid := fmt.Sprint("uid-", rapid.IntRange(0, 1).Draw(r, "uid"))
 				_, epoch, _ := store.Get[*spec.Binding](w.cache.View(), store.BindingKey(name))
-				pod := &spec.Pod{Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: uid, Owner: &spec.OwnerRef{UID: owners.Draw(r, "owner")}}}
+				pod := &spec.Pod{
+					Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: uid, Owner: &spec.OwnerRef{UID: owners.Draw(r, "owner")}},
+				}
 				if rapid.Bool().Draw(r, "deleted") {
 					pod.DeleteTime = time.Unix(1, 0)
 				}
@@ -40,9 +44,12 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				put := rapid.SampledFrom([]store.Write{
 					{Key: store.PodKey(name), Value: pod}, {Key: store.PodKey(name)},
 					{Key: store.BindingKey(name), Value: &spec.Binding{UID: uid, Node: node}}, {Key: store.BindingKey(name)},
-					{Key: store.OldBindingKey(name, 7), Value: &spec.Binding{UID: uid, Node: node, Owner: pod.Owner.UID}}, {Key: store.OldBindingKey(name, 7)},
+					{Key: store.OldBindingKey(name, 7), Value: &spec.Binding{UID: uid, Node: node, Owner: pod.Owner.UID}},
+					{Key: store.OldBindingKey(name, 7)},
 					{Key: store.StopKey(name), Value: &spec.Stop{Epoch: epoch}}, {Key: store.StatusKey(name), Value: held},
-					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}}, {Key: store.Key{Family: store.Nodes, Name: node}},
+					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}}, {
+						Key: store.Key{Family: store.Nodes, Name: node},
+					},
 					{Key: store.Key{Family: store.NodeFacts, Name: node}, Value: &spec.NodeInfo{}}, {Key: store.Key{Family: store.NodeFacts, Name: node}},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{PodsNotReady: true}},
 					{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{}},
@@ -165,7 +172,9 @@ func BenchmarkUpdate(b *testing.B) {
 	var txn store.Txn
 	name := func(i int) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: fmt.Sprint(i)} }
 	for i := range 150_000 {
-		txn.Then = append(txn.Then, store.Write{Key: store.PodKey(name(i)), Value: &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint(i), UID: fmt.Sprint(i)}}},
+		txn.Then = append(txn.Then, store.Write{
+			Key: store.PodKey(name(i)), Value: &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint(i), UID: fmt.Sprint(i)}},
+		},
 			store.Write{Key: store.BindingKey(name(i)), Value: &spec.Binding{UID: fmt.Sprint(i), Node: fmt.Sprint(i % 5000)}})
 		if len(txn.Then) == 100 {
 			if _, err := w.store.Commit(b.Context(), txn); err != nil {

@@ -39,7 +39,7 @@ func TestStatusOfOtherBindingsIsIgnored(t *testing.T) {
 	for name, s := range map[string]spec.PodStatus{
 		"an older epoch":     statusOf(p, b, 9, h, nil),
 		"another pod's":      statusOf(p, b, 7, &other, nil),
-		"no report yet":   statusOf(p, b, 7, nil, nil),
+		"no report yet":      statusOf(p, b, 7, nil, nil),
 		"not bound any more": statusOf(p, nil, 0, h, nil),
 	} {
 		if s.Phase != spec.PhasePending || s.Ready() || s.PodIP != "" || s.Containers[0].State.Waiting == nil {
@@ -67,7 +67,8 @@ func TestPodsOnUnreachableNodeAreNotReady(t *testing.T) {
 	s := statusOf(p, b, 7, h, node)
 	for _, kind := range []string{spec.ConditionContainersReady, spec.ConditionReady} {
 		c := s.Condition(kind)
-		if c.Status != spec.ConditionFalse || c.Reason != "NodeUnreachable" || c.Message != "node n1: silent" || !c.TransitionTime.Equal(node.Since) {
+		if c.Status != spec.ConditionFalse || c.Reason != "NodeUnreachable" ||
+			c.Message != "node n1: silent" || !c.TransitionTime.Equal(node.Since) {
 			t.Errorf("%+v", c)
 		}
 	}

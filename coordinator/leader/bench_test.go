@@ -46,7 +46,9 @@ func BenchmarkPass(b *testing.B) {
 		name := fmt.Sprint("n", i)
 		put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{MaxPods: 100, Images: "ignore"})
 		put(store.Key{Family: store.NodeStatus, Name: name}, &spec.NodeStatus{Verdict: spec.VerdictReady})
-		put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second})
+		put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
+			State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
+		})
 	}
 	for i := range deployments {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint("d", i), UID: fmt.Sprint("d", i), Generation: 1}}

@@ -21,8 +21,8 @@ func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 	}}
 }
 
-// keepUp simulates the agents for some rounds. They report terminating pods as stopped and all others as ready.
-func (w *world) keepUp(rounds int) {
+// simulateAgents simulates the agents for some rounds. They report terminating pods as stopped and all others as ready.
+func (w *world) simulateAgents(rounds int) {
 	for range rounds {
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Binding != nil && (p.Current() == nil || p.Deleting()) {
@@ -44,7 +44,7 @@ func TestARolloutLeavesARevisionForEachTemplateAndThenWritesNothing(t *testing.T
 		key := store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}
 		for _, command := range []string{"a", "b", "a"} {
 			w.put(key, w.deployment(4, command))
-			w.keepUp(10)
+			w.simulateAgents(10)
 		}
 		pods := fleet.Pods(w.cache.View())
 		for _, p := range pods {
@@ -53,7 +53,8 @@ func TestARolloutLeavesARevisionForEachTemplateAndThenWritesNothing(t *testing.T
 			}
 		}
 		got := w.revisions()
-		if len(pods) != 4 || len(got) != 2 || got[0].Revision != 2 || got[1].Revision != 3 || got[1].Template.Spec.Containers[0].Command[0] != "a" {
+		if len(pods) != 4 || len(got) != 2 || got[0].Revision != 2 || got[1].Revision != 3 ||
+			got[1].Template.Spec.Containers[0].Command[0] != "a" {
 			t.Errorf("%d pods, revisions %+v; want 4, and b as number 2 and a as number 3", len(pods), got)
 		}
 		st, _, _ := store.Get[*spec.DeploymentStatus](w.cache.View(), store.Key{Family: store.DeployState, Namespace: "default", Name: "web"})
@@ -94,7 +95,7 @@ func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 }
 
 func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
-	leadLate(t, 2, 300*time.Millisecond, func(w *world) {
+	leadWithLag(t, 2, 300*time.Millisecond, func(w *world) {
 		made := map[string]bool{}
 		// Unrelated writes keep waking the leader before its own writes reach the cache.
 		pass := func(d time.Duration) {

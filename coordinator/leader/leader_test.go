@@ -32,7 +32,7 @@ type world struct {
 	leader *Leader
 	start  time.Time
 
-	looks atomic.Int64 // how often a Deployment was examined
+	passes atomic.Int64 // how often a Deployment was examined
 
 	mu    sync.Mutex
 	dead  map[string]time.Duration // when each dead node stopped renewing
@@ -86,8 +86,8 @@ func (w *world) Moved(m *failover.Move, now time.Duration, outcome string) {
 	w.ended = append(w.ended, fmt.Sprint(m.Pod.Name, " ", outcome, " ", spans[len(spans)-1].Phase))
 }
 
-// asked returns the total number of node checks.
-func (w *world) asked() (n int) {
+// totalChecks returns the total number of node checks.
+func (w *world) totalChecks() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, asked := range w.guardAsked {
@@ -177,12 +177,15 @@ func (l lagging) Watch(ctx context.Context, after int64) store.Watch {
 }
 
 // lead runs test in a synctest bubble, with a running leader and the given number of nodes.
-func lead(t *testing.T, nodes int, test func(w *world)) { leadLate(t, nodes, 0, test) }
+func lead(t *testing.T, nodes int, test func(w *world)) { leadWithLag(t, nodes, 0, test) }
 
-// leadLate is like lead, but the leader's cache is behind by lag.
-func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
+// leadWithLag is like lead, but the leader's cache is behind by lag.
+func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.GuardResult{}, guardAsked: map[string]int{}, witnessAsked: map[string]int{}}
+		w := &world{
+			t: t, store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.GuardResult{},
+			guardAsked: map[string]int{}, witnessAsked: map[string]int{},
+		}
 		defer w.store.Close()
 		log := slog.New(slog.DiscardHandler)
 		w.cache = store.NewCache(lagging{w.store, lag}, log)
@@ -191,8 +194,10 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 		if w.window, err = restored.New(w.cache.View(), 5*time.Second, w.now); err != nil {
 			t.Fatal(err)
 		}
-		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
-			Store: leaderStore{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
+		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second,
+			PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
+			Store: leaderStore{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
+			Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 			CheckGuard: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
 				defer w.mu.Unlock()
@@ -203,7 +208,7 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 			Members:          func() map[string]string { return nil },
 			IsLocal:          func(string) bool { return false },
 			Rejoin:           func() {},
-			RestartsDeferred: func(string) (string, bool) { w.looks.Add(1); return "", true },
+			RestartsDeferred: func(string) (string, bool) { w.passes.Add(1); return "", true },
 			Restored:         w.window,
 			Suffix:           func() string { n++; return fmt.Sprintf("%05d", n) },
 		})
@@ -213,7 +218,9 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
 			w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
-			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second})
+			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
+				State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
+			})
 		}
 		wg.Go(func() { _ = election.New(election.Config{Owner: "me"}, w.store, log).Run(ctx, w.leader.Run) })
 		time.Sleep(3 * time.Second)
@@ -233,7 +240,9 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 }
 
 func (w *world) pod(name string, class spec.FailoverClass) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: name, Annotations: map[string]string{spec.AnnotationFailover: string(class)}}}
+	p := &spec.Pod{
+		Meta: spec.Meta{Namespace: "default", Name: name, UID: name, Annotations: map[string]string{spec.AnnotationFailover: string(class)}},
+	}
 	p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(500 * time.Millisecond)
@@ -287,21 +296,21 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, d)
 		time.Sleep(10 * time.Second)
-		looks := func(during time.Duration) int64 {
-			before := w.looks.Load()
+		countPasses := func(during time.Duration) int64 {
+			before := w.passes.Load()
 			time.Sleep(during)
-			return w.looks.Load() - before
+			return w.passes.Load() - before
 		}
-		if n := looks(time.Minute); n < 5 || n > 7 {
+		if n := countPasses(time.Minute); n < 5 || n > 7 {
 			t.Errorf("%d passes per minute, want about 6", n)
 		}
 		time.Sleep(3 * time.Second) // stop between two periodic passes
 		w.leader.wake.Notify()
-		if n := looks(100 * time.Millisecond); n != 1 {
+		if n := countPasses(100 * time.Millisecond); n != 1 {
 			t.Errorf("%d passes after a wakeup", n)
 		}
 		w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1"}})
-		if n := looks(100 * time.Millisecond); n != 1 {
+		if n := countPasses(100 * time.Millisecond); n != 1 {
 			t.Errorf("%d passes after a change, want 1", n)
 		}
 	})
@@ -323,7 +332,8 @@ func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 		time.Sleep(time.Second)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if len(w.moved) != 1 || w.moved[0].From != from || w.moved[0].Phases.Detect < 0 || w.moved[0].Phases.Ready < 0 || w.moved[0].Phases.Fence != 0 {
+		if len(w.moved) != 1 || w.moved[0].From != from || w.moved[0].Phases.Detect < 0 ||
+			w.moved[0].Phases.Ready < 0 || w.moved[0].Phases.Fence != 0 {
 			t.Errorf("failovers %+v, want one with all phases and no fence wait", w.moved)
 		}
 	})
@@ -430,12 +440,14 @@ func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 func TestExpiredLeaseDoesNotCauseBusyLoop(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(0, "x"))
-		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, Remaining: time.Second})
+		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{
+			State: spec.LeaseSealed, Grantor: "me", Session: 1, Remaining: time.Second,
+		})
 		w.kill("n0")
 		time.Sleep(10 * time.Second)
-		before := w.looks.Load()
+		before := w.passes.Load()
 		time.Sleep(10 * time.Second)
-		if n := w.looks.Load() - before; n > 100 {
+		if n := w.passes.Load() - before; n > 100 {
 			t.Errorf("%d passes in 10 s, want at most 100", n)
 		}
 	})
@@ -545,7 +557,7 @@ func TestMoveDoesNotRerunFinishedPod(t *testing.T) {
 
 func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 	for what, end := range map[string]func(w *world){
-		"it finished first":        func(w *world) { w.finish("job", true) },
+		"it finished first":       func(w *world) { w.finish("job", true) },
 		"it fit on no other node": func(w *world) { w.reportReady("job", true) },
 	} {
 		t.Run(what, func(t *testing.T) {
@@ -575,7 +587,7 @@ func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 
 func TestNoPodIsBoundToConcurrentlyDeletedNode(t *testing.T) {
 	const lag = 300 * time.Millisecond
-	leadLate(t, 1, lag, func(w *world) {
+	leadWithLag(t, 1, lag, func(w *world) {
 		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}}
 		p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		w.put(store.PodKey(p.Key()), p)
@@ -591,7 +603,9 @@ func TestNoPodIsBoundToConcurrentlyDeletedNode(t *testing.T) {
 func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
-			Replicas: 3, Template: spec.PodTemplate{Labels: map[string]string{"app": "web"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}}},
+			Replicas: 3, Template: spec.PodTemplate{
+				Labels: map[string]string{"app": "web"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
+			},
 		}}
 		key := store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}
 		w.put(key, d)
@@ -626,16 +640,16 @@ func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 			w.dead[fmt.Sprint("n", i)], w.guard[fmt.Sprint("n", i)] = w.now(), failover.GuardAgentRuns
 		}
 		w.mu.Unlock()
-		for w.asked() == 0 {
+		for w.totalChecks() == 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
 		for second := range 6 {
-			before := w.asked()
+			before := w.totalChecks()
 			if second == 0 {
 				before = 0
 			}
 			time.Sleep(time.Second)
-			if n := w.asked() - before; n > checksPerSecond+checkBurst || second > 0 && n > checksPerSecond+100 || n < checksPerSecond-100 {
+			if n := w.totalChecks() - before; n > checksPerSecond+checkBurst || second > 0 && n > checksPerSecond+100 || n < checksPerSecond-100 {
 				t.Errorf("%d checks in second %d", n, second)
 			}
 		}
@@ -683,7 +697,8 @@ func TestUnschedulablePodsDoNotConsumeMoveRate(t *testing.T) {
 		}
 		for i := range 20 {
 			p := &spec.Pod{Meta: spec.Meta{
-				Namespace: "default", Name: fmt.Sprint("a", i), UID: fmt.Sprint("a", i), Annotations: map[string]string{spec.AnnotationFailover: "fast"},
+				Namespace: "default", Name: fmt.Sprint("a", i), UID: fmt.Sprint("a", i),
+				Annotations: map[string]string{spec.AnnotationFailover: "fast"},
 			}}
 			p.Spec.Containers, p.Spec.NodeSelector = []spec.Container{{Name: "c", Command: []string{"x"}}}, map[string]string{"disk": "big"}
 			w.put(store.PodKey(p.Key()), p)

@@ -70,9 +70,9 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 		time.Sleep(time.Second)
 		w.join("n4")
 		time.Sleep(time.Minute)
-		told := slices.DeleteFunc(slices.Clone(w.events()), func(s string) bool { return !strings.HasPrefix(s, "PodCIDRsExhausted") })
-		if len(told) != 1 || !strings.Contains(told[0], "node n4: every /24 of 10.77.0.0/22 is taken") {
-			t.Errorf("events %q, want one that names n4", told)
+		events := slices.DeleteFunc(slices.Clone(w.events()), func(s string) bool { return !strings.HasPrefix(s, "PodCIDRsExhausted") })
+		if len(events) != 1 || !strings.Contains(events[0], "node n4: every /24 of 10.77.0.0/22 is taken") {
+			t.Errorf("events %q, want one that names n4", events)
 		}
 		w.pod("late", spec.Fast)
 		if why := w.leader.Explain(w.getPod("late").Pod); why != "" {
@@ -191,7 +191,11 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			if err != nil && !errors.Is(err, store.ErrNotFound) {
 				rt.Fatal(err)
 			}
-			rev, err := db.Commit(ctx, store.Txn{If: []store.Cond{{Key: election.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: election.Key, Value: &spec.Leadership{Owner: "me"}}}})
+			rev, err := db.Commit(ctx, store.Txn{
+				If: []store.Cond{{Key: election.Key, Revision: rec.Revision}}, Then: []store.Write{
+					{Key: election.Key, Value: &spec.Leadership{Owner: "me"}},
+				},
+			})
 			if err != nil {
 				rt.Fatal(err)
 			}
@@ -200,7 +204,9 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			views = append(views, cache.View())
 			at = len(views) - 1
-			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{Store: answers, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log})
+			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{
+				Store: answers, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log,
+			})
 			l.term, l.leading = election.Term{Owner: "me", Revision: rev}, true
 			term = l.newTerm(ctx)
 		}

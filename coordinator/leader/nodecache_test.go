@@ -38,11 +38,16 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 				owner := spec.Meta{Namespace: pod.Namespace, Name: pod.Name, UID: "uid", Owner: &spec.OwnerRef{UID: "owner"}}
 				facts := store.Key{Family: store.NodeFacts, Name: node}
 				write := rapid.SampledFrom([]store.Write{
-					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta}}, {Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner}}, {Key: store.PodKey(pod)},
+					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta}},
+					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner}}, {Key: store.PodKey(pod)},
 					{Key: store.BindingKey(pod), Value: &spec.Binding{UID: "uid", Node: node}}, {Key: store.BindingKey(pod)},
 					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}},
 					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}},
-					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node, Labels: map[string]string{"a": "b"}}, Unschedulable: true}},
+					{
+						Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{
+							Meta: spec.Meta{Name: node, Labels: map[string]string{"a": "b"}}, Unschedulable: true,
+						},
+					},
 					{Key: store.Key{Family: store.Nodes, Name: node}}, {Key: facts, Value: &spec.NodeInfo{MaxPods: 7}}, {Key: facts},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{Verdict: spec.VerdictReady}},
 				}).Draw(r, "write")

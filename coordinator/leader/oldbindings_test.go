@@ -27,9 +27,11 @@ func (w *world) delete(name string) {
 	time.Sleep(3 * time.Second)
 }
 
-// sealed completes the seal of a node's lease, with no remaining time.
-func (w *world) sealed(node string) {
-	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, TTL: 5 * time.Second})
+// completeSeal completes the seal of a node's lease, with no remaining time.
+func (w *world) completeSeal(node string) {
+	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{
+		State: spec.LeaseSealed, Grantor: "me", Session: 1, TTL: 5 * time.Second,
+	})
 	time.Sleep(500 * time.Millisecond)
 }
 
@@ -59,12 +61,12 @@ func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 				after := "none"
 				if w.getPod("db").Epoch == p.Epoch {
 					after = "lease expiry"
-					w.sealed(p.Node())
+					w.completeSeal(p.Node())
 				}
 				if w.getPod("db").Epoch == p.Epoch {
 					after = "accept-risk"
-					if told := strings.Join(w.events(), "\n"); !strings.Contains(told, "muster move db --accept-risk") {
-						t.Errorf("no event says what to do:\n%s", told)
+					if events := strings.Join(w.events(), "\n"); !strings.Contains(events, "muster move db --accept-risk") {
+						t.Errorf("no event says what to do:\n%s", events)
 					}
 					if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrRisk) {
 						t.Errorf("move without accepting the risk: %v", err)
@@ -119,8 +121,8 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 			w.pod("db", spec.Fenced)
 		},
 	} {
-		for _, word := range []string{"agent report", "accept-risk"} {
-			t.Run(how+", "+word+" word", func(t *testing.T) {
+		for _, trigger := range []string{"agent report", "accept-risk"} {
+			t.Run(how+", "+trigger+" word", func(t *testing.T) {
 				lead(t, 3, func(w *world) {
 					w.pod("db", spec.Fast)
 					w.reportReady("db", false)
@@ -132,10 +134,11 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 					if db.Binding != nil {
 						t.Fatalf("bound to %s as %s, and the first instance has not ended", db.Node(), db.Binding.Class)
 					}
-					if why := w.leader.Explain(db.Pod); !strings.Contains(why, "may still run on "+first.Node()) || !strings.Contains(why, "--accept-risk") {
+					if why := w.leader.Explain(db.Pod); !strings.Contains(why, "may still run on "+first.Node()) ||
+						!strings.Contains(why, "--accept-risk") {
 						t.Errorf("it waits because %q", why)
 					}
-					if word == "agent report" { // simulate package dispatch, which deletes the old binding
+					if trigger == "agent report" { // simulate package dispatch, which deletes the old binding
 						w.put(store.OldBindingKey(db.Key(), first.Epoch), nil)
 					} else {
 						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrRisk) {

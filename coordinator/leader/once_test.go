@@ -52,7 +52,7 @@ func TestNeverPodOnALostNodeFailsOnceItIsCertainlyDead(t *testing.T) {
 					w.kill(p.Node())
 					time.Sleep(2 * time.Second)
 					w.wantFailed(p, false, "before the lease has ended")
-					w.sealed(p.Node())
+					w.completeSeal(p.Node())
 					w.wantFailed(p, class == spec.Fenced, "after the lease")
 					if class != spec.Fenced {
 						w.acceptRisk(p)

@@ -57,7 +57,8 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 		if s, _, _, err := restored.Load(w.cache.View()); err != nil || s.Pending || s.Generation != state.Generation {
 			t.Errorf("the record is %+v, %v", s, err)
 		}
-		if l, _, _ := store.Get[*spec.NodeLease](w.cache.View(), store.Key{Family: store.NodeLeases, Name: lost.Node()}); l.State != spec.LeaseOpen {
+		if l, _, _ := store.Get[*spec.NodeLease](w.cache.View(),
+			store.Key{Family: store.NodeLeases, Name: lost.Node()}); l.State != spec.LeaseOpen {
 			t.Errorf("a lease is %s", l.State)
 		}
 	})

@@ -28,7 +28,9 @@ func TestUnstartedPodsLeaveNodeThatCannotStartPods(t *testing.T) {
 				for _, name := range []string{"n0", "n1"} {
 					w.put(store.Key{Family: store.Nodes, Name: name}, &spec.Node{Meta: spec.Meta{Name: name}})
 				}
-				w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
+				w.put(infoKey(node), &spec.NodeInfo{
+					GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory",
+				})
 				time.Sleep(time.Second)
 				if got := w.getPod("waits").Stop; got == nil || got.Reason != stopStuck {
 					t.Fatalf("stop request for the unstarted pod: %v", got)

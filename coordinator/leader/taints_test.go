@@ -26,16 +26,24 @@ func TestShortestTolerationApplies(t *testing.T) {
 		left        time.Duration
 		forever     bool
 	}{
-		"no taint":                       {forever: true},
-		"another effect":                 {taints: []spec.Taint{{Key: "a", Effect: spec.NoSchedule}}, forever: true},
-		"not tolerated":                  {taints: []spec.Taint{a}, taint: a},
-		"tolerated":                      {tolerations: []spec.Toleration{all("a")}, taints: []spec.Taint{a}, forever: true},
-		"limited time":                    {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a}, taint: a, left: 30 * time.Second},
-		"negative seconds":              {tolerations: []spec.Toleration{all("a", -5)}, taints: []spec.Taint{a}, taint: a},
-		"huge number of seconds":            {tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: maxToleration},
-		"one unlimited, one limited":  {tolerations: []spec.Toleration{all("a"), all("b", 9)}, taints: []spec.Taint{a, b}, taint: b, left: 9 * time.Second},
-		"one limited, one not tolerated":       {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a, b}, taint: b},
-		"first matching toleration": {tolerations: []spec.Toleration{all("", 4), all("a")}, taints: []spec.Taint{a}, taint: a, left: 4 * time.Second},
+		"no taint":       {forever: true},
+		"another effect": {taints: []spec.Taint{{Key: "a", Effect: spec.NoSchedule}}, forever: true},
+		"not tolerated":  {taints: []spec.Taint{a}, taint: a},
+		"tolerated":      {tolerations: []spec.Toleration{all("a")}, taints: []spec.Taint{a}, forever: true},
+		"limited time": {
+			tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a}, taint: a, left: 30 * time.Second,
+		},
+		"negative seconds": {tolerations: []spec.Toleration{all("a", -5)}, taints: []spec.Taint{a}, taint: a},
+		"huge number of seconds": {
+			tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: maxToleration,
+		},
+		"one unlimited, one limited": {
+			tolerations: []spec.Toleration{all("a"), all("b", 9)}, taints: []spec.Taint{a, b}, taint: b, left: 9 * time.Second,
+		},
+		"one limited, one not tolerated": {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a, b}, taint: b},
+		"first matching toleration": {
+			tolerations: []spec.Toleration{all("", 4), all("a")}, taints: []spec.Taint{a}, taint: a, left: 4 * time.Second,
+		},
 	} {
 		taint, left, forever := tolerance(tc.tolerations, tc.taints)
 		if forever != tc.forever || !forever && (taint != tc.taint || left != tc.left) {
@@ -50,7 +58,7 @@ func (w *world) taint(node string, taints ...spec.Taint) {
 	time.Sleep(time.Second)
 }
 
-func (w *world) tolerant(name string, tolerations ...spec.Toleration) {
+func (w *world) podWithTolerations(name string, tolerations ...spec.Toleration) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}}
 	p.Spec.Containers, p.Spec.Tolerations = []spec.Container{{Name: "c", Command: []string{"x"}}}, tolerations
 	w.put(store.PodKey(p.Key()), p)
@@ -61,8 +69,8 @@ func TestATaintKeepsPodsOffUntilItIsGone(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		gpu := spec.Taint{Key: "gpu", Value: "yes", Effect: spec.NoSchedule}
 		w.taint("n0", gpu)
-		w.tolerant("web")
-		w.tolerant("trainer", spec.Toleration{Key: "gpu", Operator: spec.TolerationExists})
+		w.podWithTolerations("web")
+		w.podWithTolerations("trainer", spec.Toleration{Key: "gpu", Operator: spec.TolerationExists})
 		if w.getPod("web").Node() != "" || w.getPod("trainer").Node() != "n0" {
 			t.Fatalf("web on %q, trainer on %q; want nowhere and n0", w.getPod("web").Node(), w.getPod("trainer").Node())
 		}
@@ -88,9 +96,9 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 		while.Effect, while.Seconds = spec.NoExecute, new(int64(20))
 		// Taint n1 at first, so that all pods go to n0.
 		w.taint("n1", spec.Taint{Key: "closed", Effect: spec.NoSchedule})
-		w.tolerant("web")
-		w.tolerant("waits", while)
-		w.tolerant("stays", exists)
+		w.podWithTolerations("web")
+		w.podWithTolerations("waits", while)
+		w.podWithTolerations("stays", exists)
 		w.taint("n1")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
 		if p := w.getPod("web"); p.Stop == nil || p.Stop.Reason != "taint" {
@@ -133,7 +141,7 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 
 func TestEvictedPodReturnsWhenTaintIsRemoved(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		w.tolerant("web")
+		w.podWithTolerations("web")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
 		w.reportReady("web", true)
 		time.Sleep(time.Second)
@@ -149,7 +157,7 @@ func TestEvictedPodReturnsWhenTaintIsRemoved(t *testing.T) {
 
 func TestTaintRemovedInTimeEvictsNothing(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		w.tolerant("waits", spec.Toleration{Operator: spec.TolerationExists, Effect: spec.NoExecute, Seconds: new(int64(10))})
+		w.podWithTolerations("waits", spec.Toleration{Operator: spec.TolerationExists, Effect: spec.NoExecute, Seconds: new(int64(10))})
 		gone := spec.Taint{Key: "gone", Effect: spec.NoExecute}
 		w.taint("n0", gone)
 		time.Sleep(7 * time.Second)
@@ -168,7 +176,11 @@ func TestMovingPodDoesNotConflictWithItsOwnAntiAffinity(t *testing.T) {
 		for _, n := range []string{"n0", "n1"} {
 			w.put(store.Key{Family: store.Nodes, Name: n}, &spec.Node{Meta: spec.Meta{Name: n, Labels: map[string]string{"zone": "a"}}})
 		}
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web", Labels: labels, Annotations: map[string]string{spec.AnnotationFailover: "fast"}}}
+		p := &spec.Pod{
+			Meta: spec.Meta{
+				Namespace: "default", Name: "web", UID: "web", Labels: labels, Annotations: map[string]string{spec.AnnotationFailover: "fast"},
+			},
+		}
 		p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		p.Spec.Affinity.PodAnti.Required = []spec.PodTerm{{TopologyKey: "zone", Selector: &spec.Selector{Labels: labels}}}
 		w.put(store.PodKey(p.Key()), p)

@@ -480,7 +480,7 @@ func (b *bench) delete() {
 func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 	for name, write := range map[string]func(b *bench){
 		"by the next session": func(b *bench) { b.open(hello(2)) },
-		"by an extension":           func(b *bench) { b.startExtending(); b.renew(1, 0) },
+		"by an extension":     func(b *bench) { b.startExtending(); b.renew(1, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {

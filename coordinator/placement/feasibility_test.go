@@ -8,7 +8,7 @@ import (
 
 func TestFeasiblePodCanBePlaced(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes, pods := drawNear(t, rapid.Bool().Draw(t, "eases"))
+		nodes, pods := drawInterPod(t, rapid.Bool().Draw(t, "eases"))
 		s := NewFeasibility(nodes)
 		for i := range min(10, len(pods)) {
 			if r := Place(nodes, pods[i:i+1])[0]; r.Node == "" && s.Fits(&pods[i]) {

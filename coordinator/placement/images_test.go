@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// storing returns a Ready node with the given images and number of pods of owner.
-func storing(name string, pods int, owner string, images ...string) Node {
+// nodeWithImages returns a Ready node with the given images and number of pods of owner.
+func nodeWithImages(name string, pods int, owner string, images ...string) Node {
 	n := ready(name)
 	n.Images = []spec.NodeImage{{Names: images}}
 	for range pods {
@@ -24,25 +24,27 @@ func storing(name string, pods int, owner string, images ...string) Node {
 func noSpaceFor(image string) func(*Node) { return func(n *Node) { n.NoSpaceFor = []string{image} } }
 
 func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
-	app, a, holder := []string{"app"}, ready("a"), storing("b", 0, "", "app")
+	app, a, withImage := []string{"app"}, ready("a"), nodeWithImages("b", 0, "", "app")
 	for name, tt := range map[string]struct {
 		nodes []Node
 		pod   Pod
 		want  string // the nodes chosen for consecutive copies of the pod
 	}{
-		"new pods don't pile up":  {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
-		"pods with requests don't pile up": {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
-		"new replicas spread":     {[]Node{a, holder}, Pod{Images: app, Owner: "o"}, "b a b a"},
+		"new pods don't pile up":           {[]Node{a, withImage}, Pod{Images: app}, "b b b a b a"},
+		"pods with requests don't pile up": {[]Node{a, withImage}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
+		"new replicas spread":              {[]Node{a, withImage}, Pod{Images: app, Owner: "o"}, "b a b a"},
 		"all images count": {
-			[]Node{storing("a", 0, "", "app"), storing("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
-		"moving pods fill nodes with the image": {[]Node{a, storing("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a"},
+			[]Node{nodeWithImages("a", 0, "", "app"), nodeWithImages("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
+		"moving pods fill nodes with the image": {
+			[]Node{a, nodeWithImages("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a",
+		},
 		"moving replicas spread over nodes with the image": {
-			[]Node{a, storing("b", 1, "o", "app"), storing("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
+			[]Node{a, nodeWithImages("b", 1, "o", "app"), nodeWithImages("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
 		"policy Never takes a last choice": {
-			[]Node{a, with(holder, func(n *Node) { n.LastChoice = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
-		"a full disk is the last choice for a pull": {[]Node{with(a, noSpaceFor("big")), storing("b", 9, "")}, Pod{Images: app}, "b a"},
-		"a full disk runs cached images":              {[]Node{a, with(holder, noSpaceFor("big"))}, Pod{Images: app}, "b"},
-		"a full disk runs host commands":            {[]Node{with(a, noSpaceFor("big")), holder}, Pod{}, "a b"},
+			[]Node{a, with(withImage, func(n *Node) { n.LastChoice = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
+		"a full disk is the last choice for a pull": {[]Node{with(a, noSpaceFor("big")), nodeWithImages("b", 9, "")}, Pod{Images: app}, "b a"},
+		"a full disk runs cached images":            {[]Node{a, with(withImage, noSpaceFor("big"))}, Pod{Images: app}, "b"},
+		"a full disk runs host commands":            {[]Node{with(a, noSpaceFor("big")), withImage}, Pod{}, "a b"},
 	} {
 		round := NewRound(tt.nodes, []Pod{tt.pod})
 		var got []string
@@ -78,7 +80,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 			nodes[i].NoSpaceFor = rapid.SampledFrom([][]string{nil, nil, {"y"}}).Draw(t, "no space")
 		}
 		for i := range rapid.SampledFrom([]int{0, 0, 0, maxPreranked + 1}).Draw(t, "more nodes with the image") {
-			nodes = append(nodes, storing(fmt.Sprint("m", i), 5, "a", "x"))
+			nodes = append(nodes, nodeWithImages(fmt.Sprint("m", i), 5, "a", "x"))
 		}
 		spread := rapid.SampledFrom([][]spec.SpreadConstraint{
 			nil, {{MaxSkew: 1, TopologyKey: "disk", WhenUnsatisfiable: spec.ScheduleAnyway, Selector: &spec.Selector{}}},
@@ -94,7 +96,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 }
 
 func TestStandbyIsAnotherNodeThatThePodCouldMoveTo(t *testing.T) {
-	holder := storing("b", 0, "", "app")
+	withImage := nodeWithImages("b", 0, "", "app")
 	for name, tt := range map[string]struct {
 		change         func(*Node)
 		previous, want string
@@ -112,7 +114,7 @@ func TestStandbyIsAnotherNodeThatThePodCouldMoveTo(t *testing.T) {
 		"ignores images":         {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
 		"the image didn't fit":   {noSpaceFor("app"), "b", "c"},
 	} {
-		nodes := []Node{storing("a", 1, "", "app"), with(holder, tt.change), ready("c")}
+		nodes := []Node{nodeWithImages("a", 1, "", "app"), with(withImage, tt.change), ready("c")}
 		if got := Standbys(nodes, []Group{{Pod{Images: []string{"app"}}, []string{"a"}, tt.previous}})[0]; got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}

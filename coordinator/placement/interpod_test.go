@@ -33,18 +33,18 @@ func app(name string, change ...func(*Bound)) Bound {
 
 func of(app string) *spec.Selector { return &spec.Selector{Labels: map[string]string{"app": app}} }
 
-// nearTo returns an affinity term that selects pods by the label app, with the given topology key.
-func nearTo(key, app string) spec.PodTerm { return spec.PodTerm{TopologyKey: key, Selector: of(app)} }
+// podTerm returns an affinity term that selects pods by the label app, with the given topology key.
+func podTerm(key, app string) spec.PodTerm { return spec.PodTerm{TopologyKey: key, Selector: of(app)} }
 
-func apartFrom(terms ...spec.PodTerm) *spec.Affinity {
+func antiAffinity(terms ...spec.PodTerm) *spec.Affinity {
 	return &spec.Affinity{PodAnti: spec.PodAffinity{Required: terms}}
 }
 
-func together(terms ...spec.PodTerm) *spec.Affinity {
+func podAffinity(terms ...spec.PodTerm) *spec.Affinity {
 	return &spec.Affinity{Pod: spec.PodAffinity{Required: terms}}
 }
 
-func evenly(key string, change ...func(*spec.SpreadConstraint)) []spec.SpreadConstraint {
+func spreadOver(key string, change ...func(*spec.SpreadConstraint)) []spec.SpreadConstraint {
 	c := spec.SpreadConstraint{MaxSkew: 1, TopologyKey: key, WhenUnsatisfiable: spec.DoNotSchedule, Selector: of("web")}
 	for _, f := range change {
 		f(&c)
@@ -59,7 +59,7 @@ func exists(key string) spec.NodeTerm {
 func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 	gpu := spec.Taint{Key: "gpu", Value: "yes", Effect: spec.NoSchedule}
 	gone := spec.Taint{Key: "gone", Effect: spec.NoExecute}
-	rather := spec.Taint{Key: "old", Effect: spec.PreferNoSchedule}
+	preferNoSchedule := spec.Taint{Key: "old", Effect: spec.PreferNoSchedule}
 	tainted := func(name string, taints ...spec.Taint) Node {
 		return with(ready(name), func(n *Node) { n.Taints = taints })
 	}
@@ -96,13 +96,14 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 			nodes: []Node{tainted("a", gpu, gone)}, pod: func(p *Pod) { p.Tolerations = []spec.Toleration{{Key: "gpu", Value: "yes"}} },
 			why: "0/1 nodes fit: 1 untolerated taint {gone:NoExecute}",
 		},
-		"PreferNoSchedule is avoided":             {nodes: []Node{tainted("a", rather), ready("b")}, node: "b"},
-		"PreferNoSchedule as a fallback": {nodes: []Node{tainted("a", rather), tainted("b", gpu)}, node: "a"},
+		"PreferNoSchedule is avoided":    {nodes: []Node{tainted("a", preferNoSchedule), ready("b")}, node: "b"},
+		"PreferNoSchedule as a fallback": {nodes: []Node{tainted("a", preferNoSchedule), tainted("b", gpu)}, node: "a"},
 		"a tainted node ranks above a last choice": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), tainted("b", rather)}, node: "b",
+			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), tainted("b", preferNoSchedule)}, node: "b",
 		},
 		"two taints against one": {
-			nodes: []Node{tainted("a", rather, spec.Taint{Key: "x", Effect: spec.PreferNoSchedule}), tainted("b", rather)}, node: "b",
+			nodes: []Node{tainted("a", preferNoSchedule, spec.Taint{Key: "x", Effect: spec.PreferNoSchedule}), tainted("b", preferNoSchedule)},
+			node:  "b",
 		},
 		"cordoned is a taint that can be tolerated": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Cordoned = true })},
@@ -138,156 +139,169 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 			},
 		},
 		"anti-affinity by node": {
-			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) }, node: "b",
+			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(host, "db")) }, node: "b",
 		},
 		"anti-affinity by zone": {
-			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(zone, "db")) },
+			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(zone, "db")) },
 			why: "0/2 nodes fit: 2 near pods of its anti-affinity",
 		},
 		"a node without the label is in no domain": {
-			nodes: []Node{in("1", "a", app("db")), ready("b")}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(zone, "db")) }, node: "b",
+			nodes: []Node{in("1", "a", app("db")), ready("b")}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(zone, "db")) }, node: "b",
 		},
 		"pods in another namespace do not match": {
-			nodes: []Node{in("1", "a", app("db", other))}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) }, node: "a",
+			nodes: []Node{in("1", "a", app("db", other))}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(host, "db")) }, node: "a",
 		},
 		"a term can match all namespaces": {
 			nodes: []Node{in("1", "a", app("db", other))},
 			pod: func(p *Pod) {
-				p.Affinity = apartFrom(spec.PodTerm{TopologyKey: host, AllNamespaces: true, Selector: of("db")})
+				p.Affinity = antiAffinity(spec.PodTerm{TopologyKey: host, AllNamespaces: true, Selector: of("db")})
 			},
 			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
 		},
 		"terminating pods count for anti-affinity": {
-			nodes: []Node{in("1", "a", app("db", leaving))}, pod: func(p *Pod) { p.Affinity = apartFrom(nearTo(host, "db")) },
+			nodes: []Node{in("1", "a", app("db", leaving))}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(host, "db")) },
 			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
 		},
 		"anti-affinity of bound pods applies": {
-			nodes: []Node{in("1", "a", app("db", wants(apartFrom(nearTo(zone, "web"))))), in("1", "b"), in("2", "c")}, node: "c",
+			nodes: []Node{in("1", "a", app("db", wants(antiAffinity(podTerm(zone, "web"))))), in("1", "b"), in("2", "c")}, node: "c",
 		},
 		"anti-affinity of bound pods is explained": {
-			nodes: []Node{in("1", "a", app("db", wants(apartFrom(nearTo(zone, "web")))))},
+			nodes: []Node{in("1", "a", app("db", wants(antiAffinity(podTerm(zone, "web")))))},
 			why:   "0/1 nodes fit: 1 near pods whose anti-affinity matches it",
 		},
 		"near the pods of its affinity": {
-			nodes: []Node{in("1", "a"), in("2", "b", app("db"))}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "db")) }, node: "b",
+			nodes: []Node{in("1", "a"), in("2", "b", app("db"))}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "db")) }, node: "b",
 		},
 		"no pods of its affinity": {
-			nodes: []Node{in("1", "a")}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "db")) },
+			nodes: []Node{in("1", "a")}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "db")) },
 			why: "0/1 nodes fit: 1 not near pods of its affinity",
 		},
 		"the first of a group": {
-			nodes: []Node{ready("a"), in("1", "b")}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "web")) }, node: "b",
+			nodes: []Node{ready("a"), in("1", "b")}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "web")) }, node: "b",
 		},
 		"the second of a group": {
-			nodes: []Node{in("1", "a"), in("2", "b", app("web"))}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "web")) }, node: "b",
+			nodes: []Node{in("1", "a"), in("2", "b", app("web"))}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "web")) }, node: "b",
 		},
 		"pods count for affinity only if all terms match": {
 			nodes: []Node{in("1", "a", app("db")), in("2", "b", app("db", func(b *Bound) { b.Labels["disk"] = "ssd" }))}, node: "b",
 			pod: func(p *Pod) {
-				p.Affinity = together(nearTo(zone, "db"), spec.PodTerm{TopologyKey: host, Selector: &spec.Selector{Labels: map[string]string{"disk": "ssd"}}})
+				p.Affinity = podAffinity(podTerm(zone, "db"), spec.PodTerm{
+					TopologyKey: host, Selector: &spec.Selector{Labels: map[string]string{"disk": "ssd"}},
+				})
 			},
 		},
 		"preferred anti-affinity": {
 			nodes: []Node{in("1", "a", app("db")), in("2", "b", app("x"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
-				p.Affinity = &spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "db")}}}}
+				p.Affinity = &spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: podTerm(zone, "db")}}}}
 			},
 		},
 		"preferred affinity": {
 			nodes: []Node{in("1", "a"), in("2", "b", app("db"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
-				p.Affinity = &spec.Affinity{Pod: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "db")}}}}
+				p.Affinity = &spec.Affinity{Pod: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: podTerm(zone, "db")}}}}
 			},
 		},
 		"preferred anti-affinity of bound pods": {
-			nodes: []Node{in("1", "a", app("db", wants(&spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: nearTo(zone, "web")}}}}))),
+			nodes: []Node{in("1", "a", app("db", wants(&spec.Affinity{
+				PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 1, Term: podTerm(zone, "web")}}},
+			}))),
 				in("2", "b", app("x"), app("x"))}, node: "b",
 		},
 		"spread over zones": {
-			nodes: []Node{in("1", "a", app("web")), in("1", "b"), in("2", "c", app("x"), app("x"))}, pod: func(p *Pod) { p.Spread = evenly(zone) }, node: "c",
+			nodes: []Node{in("1", "a", app("web")), in("1", "b"), in("2", "c", app("x"), app("x"))},
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) }, node: "c",
 		},
 		"beyond the skew": {
-			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })}, pod: func(p *Pod) { p.Spread = evenly(zone) },
-			why: "0/2 nodes fit: 1 full of pods, 1 beyond maxSkew of topologySpreadConstraints",
+			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) },
+			why:   "0/2 nodes fit: 1 full of pods, 1 beyond maxSkew of topologySpreadConstraints",
 		},
 		"within a larger skew": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
-			pod:   func(p *Pod) { p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.MaxSkew = 2 }) }, node: "a",
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.MaxSkew = 2 }) }, node: "a",
 		},
 		"a pod that is not counted itself": {
 			nodes: []Node{in("1", "a", app("db")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
-			pod:   func(p *Pod) { p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.Selector = of("db") }) }, node: "a",
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.Selector = of("db") }) }, node: "a",
 		},
 		"no zone at all": {
-			nodes: []Node{ready("a")}, pod: func(p *Pod) { p.Spread = evenly(zone) }, why: "0/1 nodes fit: 1 without the labels of topologySpreadConstraints",
+			nodes: []Node{ready("a")}, pod: func(p *Pod) { p.Spread = spreadOver(zone) },
+			why: "0/1 nodes fit: 1 without the labels of topologySpreadConstraints",
 		},
 		"a zone of nodes that are not Ready does not count": {
-			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.Ready = false })}, pod: func(p *Pod) { p.Spread = evenly(zone) }, node: "a",
+			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.Ready = false })},
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) }, node: "a",
 		},
 		"a node outside one of the domains does not count for the others": {
 			nodes: []Node{with(in("1", "a", app("web")), func(n *Node) { n.Labels["rack"] = "1" }), in("2", "b")}, node: "a",
 			pod: func(p *Pod) {
-				p.Spread = append(evenly(zone), evenly("rack", func(c *spec.SpreadConstraint) { c.MaxSkew = 9 })...)
+				p.Spread = append(spreadOver(zone), spreadOver("rack", func(c *spec.SpreadConstraint) { c.MaxSkew = 9 })...)
 			},
 		},
 		"a node outside a ScheduleAnyway domain still counts": {
 			nodes: []Node{with(in("1", "a", app("web")), func(n *Node) { n.Labels["rack"] = "1" }), in("2", "b")}, node: "b",
 			pod: func(p *Pod) {
-				p.Spread = append(evenly(zone), evenly("rack", func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })...)
+				p.Spread = append(spreadOver(zone), spreadOver("rack", func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })...)
 			},
 		},
 		"terminating pods do not count for spread": {
-			nodes: []Node{in("1", "a", app("web", leaving)), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })}, pod: func(p *Pod) { p.Spread = evenly(zone) }, node: "a",
+			nodes: []Node{in("1", "a", app("web", leaving)), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) }, node: "a",
 		},
 		"too few domains": {
 			nodes: []Node{in("1", "a", app("web"))}, why: "0/1 nodes fit: 1 beyond maxSkew of topologySpreadConstraints",
-			pod: func(p *Pod) { p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.MinDomains = &two }) },
+			pod: func(p *Pod) { p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.MinDomains = &two }) },
 		},
 		"nodes that its selector leaves out do not count": {
 			nodes: []Node{in("1", "a", app("web")), in("2", "b")}, node: "a",
-			pod: func(p *Pod) { p.Spread, p.Selector = evenly(zone), map[string]string{host: "a"} },
+			pod: func(p *Pod) { p.Spread, p.Selector = spreadOver(zone), map[string]string{host: "a"} },
 		},
 		"nodes that its selector leaves out count": {
-			nodes: []Node{in("1", "a", app("web")), in("2", "b")}, why: "0/2 nodes fit: 1 without the labels of nodeSelector, 1 beyond maxSkew of topologySpreadConstraints",
+			nodes: []Node{in("1", "a", app("web")), in("2", "b")},
+			why:   "0/2 nodes fit: 1 without the labels of nodeSelector, 1 beyond maxSkew of topologySpreadConstraints",
 			pod: func(p *Pod) {
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.NodeAffinityPolicy = spec.PolicyIgnore })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.NodeAffinityPolicy = spec.PolicyIgnore })
 				p.Selector = map[string]string{host: "a"}
 			},
 		},
 		"tainted nodes count": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.Taints = []spec.Taint{gpu} })},
-			pod:   func(p *Pod) { p.Spread = evenly(zone) },
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) },
 			why:   "0/2 nodes fit: 1 untolerated taint {gpu=yes:NoSchedule}, 1 beyond maxSkew of topologySpreadConstraints",
 		},
 		"tainted nodes do not count": {
-			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.Taints = []spec.Taint{gpu} }), with(in("3", "c"), func(n *Node) { n.Cordoned = true })},
+			nodes: []Node{
+				in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.Taints = []spec.Taint{gpu} }),
+				with(in("3", "c"), func(n *Node) { n.Cordoned = true }),
+			},
 			pod: func(p *Pod) {
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.NodeTaintsPolicy = spec.PolicyHonor })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.NodeTaintsPolicy = spec.PolicyHonor })
 			}, node: "a",
 		},
 		"only pods of the same template": {
 			nodes: []Node{in("1", "a", app("web", func(b *Bound) { b.Labels["hash"] = "old" })), in("2", "b", app("x"), app("x"))}, node: "a",
 			pod: func(p *Pod) {
 				p.Labels["hash"] = "new"
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.MatchLabelKeys = []string{"hash"} })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.MatchLabelKeys = []string{"hash"} })
 			},
 		},
 		"ScheduleAnyway spreads if possible": {
 			nodes: []Node{in("1", "a", app("web")), in("2", "b", app("x"), app("x"))}, node: "b",
 			pod: func(p *Pod) {
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
 			},
 		},
 		"anyway": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })}, node: "a",
 			pod: func(p *Pod) {
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
 			},
 		},
 		"ScheduleAnyway ranks unlabeled nodes last": {
 			nodes: []Node{ready("a"), in("1", "b", app("web"))}, node: "b",
 			pod: func(p *Pod) {
-				p.Spread = evenly(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
+				p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.WhenUnsatisfiable = spec.ScheduleAnyway })
 			},
 		},
 	} {
@@ -309,7 +323,7 @@ func TestAntiAffinityAllowsOneReplicaPerNode(t *testing.T) {
 	var pods []Pod
 	for i := range 4 {
 		p := pod(fmt.Sprint(i))
-		p.Labels, p.Affinity = map[string]string{"app": "web"}, apartFrom(nearTo(host, "web"))
+		p.Labels, p.Affinity = map[string]string{"app": "web"}, antiAffinity(podTerm(host, "web"))
 		pods = append(pods, p)
 	}
 	got := ""
@@ -332,15 +346,17 @@ func TestAnExplanationIsBounded(t *testing.T) {
 		}))
 	}
 	why := Place(nodes, []Pod{pod("p")})[0].Why
-	if len(why) > 600 || !strings.HasPrefix(why, "0/40 nodes fit: 20 untolerated taint {xxx") || !strings.HasSuffix(why, "…}, 1 untolerated taint {k00:NoSchedule}, 1 untolerated taint {k01:NoSchedule}, "+
-		"1 untolerated taint {k02:NoSchedule}, 1 untolerated taint {k03:NoSchedule}, 1 untolerated taint {k04:NoSchedule}, 15 for other reasons") {
+	if len(why) > 600 || !strings.HasPrefix(why, "0/40 nodes fit: 20 untolerated taint {xxx") ||
+		!strings.HasSuffix(why, "…}, 1 untolerated taint {k00:NoSchedule}, 1 untolerated taint {k01:NoSchedule}, "+
+			"1 untolerated taint {k02:NoSchedule}, 1 untolerated taint {k03:NoSchedule}, 1 untolerated taint {k04:NoSchedule}, 15 "+
+			"for other reasons") {
 		t.Error(why)
 	}
 }
 
 func TestEachNodeIsExplained(t *testing.T) {
 	p := pod("p")
-	p.Labels, p.Requests.MilliCPU, p.Spread = map[string]string{"app": "web"}, 500, evenly(zone)
+	p.Labels, p.Requests.MilliCPU, p.Spread = map[string]string{"app": "web"}, 500, spreadOver(zone)
 	got := Explain([]Node{
 		in("2", "e", app("web")), in("1", "d"), with(ready("c"), func(n *Node) { n.Cordoned = true }), ready("b"),
 		with(in("1", "a"), func(n *Node) { n.Allocatable.MilliCPU = 100 }),
@@ -478,7 +494,7 @@ func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 			}
 			counts[m.Labels[c.TopologyKey]] += 0
 			for _, q := range there {
-				if q.node.Name == m.Name && !q.leaving && counted(p, &c, q.namespace, q.labels) {
+				if q.node.Name == m.Name && !q.leaving && countsForSpread(p, &c, q.namespace, q.labels) {
 					counts[m.Labels[c.TopologyKey]]++
 				}
 			}
@@ -491,7 +507,7 @@ func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 			least = 0
 		}
 		after := counts[value]
-		if counted(p, &c, ownNamespace, p.Labels) {
+		if countsForSpread(p, &c, ownNamespace, p.Labels) {
 			after++
 		}
 		if after-least > c.MaxSkew {
@@ -501,7 +517,7 @@ func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 	return ""
 }
 
-func counted(p *Pod, c *spec.SpreadConstraint, namespace string, labels map[string]string) bool {
+func countsForSpread(p *Pod, c *spec.SpreadConstraint, namespace string, labels map[string]string) bool {
 	if c.Selector == nil || namespace != p.Name.Namespace || !c.Selector.Matches(labels) {
 		return false
 	}
@@ -515,12 +531,14 @@ func counted(p *Pod, c *spec.SpreadConstraint, namespace string, labels map[stri
 	return true
 }
 
-// drawNear generates a small fleet and pods with inter-pod rules.
-func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
+// drawInterPod generates a small fleet and pods with inter-pod rules.
+func drawInterPod(t *rapid.T, eases bool) ([]Node, []Pod) {
 	namespaces := rapid.SampledFrom([]string{"x", "x", "y"})
 	labels := rapid.SampledFrom([]map[string]string{{"app": "a"}, {"app": "b"}, {"app": "a", "v": "1"}, {"app": "b", "v": "2"}, nil})
 	keys := rapid.SampledFrom([]string{host, zone, zone, "rack"})
-	selectors := rapid.SampledFrom([]*spec.Selector{of("a"), of("b"), {}, nil, {Expressions: []spec.SelectorExpression{{Key: "v", Operator: spec.Exists}}}})
+	selectors := rapid.SampledFrom([]*spec.Selector{
+		of("a"), of("b"), {}, nil, {Expressions: []spec.SelectorExpression{{Key: "v", Operator: spec.Exists}}},
+	})
 	term := rapid.Custom(func(t *rapid.T) spec.PodTerm {
 		return spec.PodTerm{
 			TopologyKey: keys.Draw(t, "key"), Selector: selectors.Draw(t, "selector"), AllNamespaces: rapid.IntRange(0, 4).Draw(t, "all") == 0,
@@ -530,7 +548,9 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	weighted := rapid.Custom(func(t *rapid.T) spec.WeightedPodTerm {
 		return spec.WeightedPodTerm{Weight: rapid.Int32Range(1, 100).Draw(t, "weight"), Term: term.Draw(t, "term")}
 	})
-	nodeTerms := rapid.SampledFrom([]spec.NodeTerm{exists("rack"), {Labels: []spec.NodeRequirement{{Key: zone, Operator: spec.NodeNotIn, Values: []string{"0"}}}},
+	nodeTerms := rapid.SampledFrom([]spec.NodeTerm{exists("rack"), {
+		Labels: []spec.NodeRequirement{{Key: zone, Operator: spec.NodeNotIn, Values: []string{"0"}}},
+	},
 		{Fields: []spec.NodeRequirement{{Key: "metadata.name", Operator: spec.NodeIn, Values: []string{"n1"}}}}, {}})
 	affinity := rapid.Custom(func(t *rapid.T) *spec.Affinity {
 		a := &spec.Affinity{}
@@ -558,7 +578,8 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	spreads := rapid.Custom(func(t *rapid.T) spec.SpreadConstraint {
 		c := spec.SpreadConstraint{
 			MaxSkew: rapid.Int32Range(1, 3).Draw(t, "skew"), TopologyKey: keys.Draw(t, "key"), WhenUnsatisfiable: spec.DoNotSchedule,
-			Selector: selectors.Draw(t, "selector"), NodeAffinityPolicy: policies.Draw(t, "affinity policy"), NodeTaintsPolicy: policies.Draw(t, "taints policy"),
+			Selector: selectors.Draw(t, "selector"), NodeAffinityPolicy: policies.Draw(t, "affinity policy"),
+			NodeTaintsPolicy: policies.Draw(t, "taints policy"),
 		}
 		if rapid.IntRange(0, 2).Draw(t, "anyway") == 0 {
 			c.WhenUnsatisfiable = spec.ScheduleAnyway
@@ -576,14 +597,20 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 		}
 		return nil
 	}
-	taints := rapid.SampledFrom([][]spec.Taint{nil, nil, nil, {{Key: "t", Value: "1", Effect: spec.NoSchedule}}, {{Key: "t", Effect: spec.PreferNoSchedule}}, {{Key: "u", Effect: spec.NoExecute}}})
-	tolerations := rapid.SampledFrom([][]spec.Toleration{nil, nil, {{Key: "t", Operator: spec.TolerationExists}}, {{Operator: spec.TolerationExists}}})
+	taints := rapid.SampledFrom([][]spec.Taint{
+		nil, nil, nil, {{Key: "t", Value: "1", Effect: spec.NoSchedule}}, {{Key: "t", Effect: spec.PreferNoSchedule}},
+		{{Key: "u", Effect: spec.NoExecute}},
+	})
+	tolerations := rapid.SampledFrom([][]spec.Toleration{
+		nil, nil, {{Key: "t", Operator: spec.TolerationExists}}, {{Operator: spec.TolerationExists}},
+	})
 	nodes := make([]Node, rapid.IntRange(1, 7).Draw(t, "nodes"))
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
 		n := Node{
-			Name: name, Labels: map[string]string{host: name}, Ready: rapid.IntRange(0, 6).Draw(t, "ready") > 0, Cordoned: rapid.IntRange(0, 6).Draw(t, "cordoned") == 0,
-			Taints: taints.Draw(t, "taints"), MaxPods: rapid.IntRange(0, 12).Draw(t, "max"), LastChoice: rapid.IntRange(0, 4).Draw(t, "last") == 0,
+			Name: name, Labels: map[string]string{host: name}, Ready: rapid.IntRange(0, 6).Draw(t, "ready") > 0,
+			Cordoned: rapid.IntRange(0, 6).Draw(t, "cordoned") == 0,
+			Taints:   taints.Draw(t, "taints"), MaxPods: rapid.IntRange(0, 12).Draw(t, "max"), LastChoice: rapid.IntRange(0, 4).Draw(t, "last") == 0,
 		}
 		if rapid.IntRange(0, 4).Draw(t, "zoned") > 0 {
 			n.Labels[zone] = fmt.Sprint(rapid.IntRange(0, 2).Draw(t, "zone"))
@@ -601,7 +628,10 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	}
 	kinds := make([]Pod, rapid.IntRange(1, 4).Draw(t, "kinds"))
 	for i := range kinds {
-		k := Pod{Labels: labels.Draw(t, "labels"), Owner: rapid.SampledFrom([]string{"", "o", "p"}).Draw(t, "owner"), Affinity: some(t, "affinity"), Tolerations: tolerations.Draw(t, "tolerations")}
+		k := Pod{
+			Labels: labels.Draw(t, "labels"), Owner: rapid.SampledFrom([]string{"", "o", "p"}).Draw(t, "owner"),
+			Affinity: some(t, "affinity"), Tolerations: tolerations.Draw(t, "tolerations"),
+		}
 		k.Name.Namespace = namespaces.Draw(t, "namespace")
 		if eases && rapid.Bool().Draw(t, "spread") {
 			k.Spread = rapid.SliceOfN(spreads, 1, 2).Draw(t, "spread")
@@ -619,7 +649,7 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 
 func TestInterPodRulesMatchReference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes, pods := drawNear(t, true)
+		nodes, pods := drawInterPod(t, true)
 		order := rapid.Permutation(nodes).Draw(t, "order")
 		before := fmt.Sprint(nodes, pods)
 		results := Place(nodes, pods)
@@ -667,7 +697,9 @@ func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod
 			left = append(left, *p)
 			continue
 		}
-		at[r.Node] = append(at[r.Node], Bound{Requests: p.Requests, Owner: p.Owner, HostPorts: p.HostPorts, Namespace: p.Name.Namespace, Labels: p.Labels, Affinity: p.Affinity})
+		at[r.Node] = append(at[r.Node], Bound{
+			Requests: p.Requests, Owner: p.Owner, HostPorts: p.HostPorts, Namespace: p.Name.Namespace, Labels: p.Labels, Affinity: p.Affinity,
+		})
 	}
 	for _, n := range nodes {
 		n.Bound = append(slices.Clip(n.Bound), at[n.Name]...)
@@ -678,7 +710,7 @@ func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod
 
 func TestSecondRoundPlacesNothingUnderMonotonicRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes, pods := drawNear(t, false)
+		nodes, pods := drawInterPod(t, false)
 		results := Place(nodes, pods)
 		after, left := bound(nodes, pods, results)
 		for _, r := range Place(after, left) {
@@ -691,7 +723,7 @@ func TestSecondRoundPlacesNothingUnderMonotonicRules(t *testing.T) {
 
 func TestRepeatedPlacementConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes, pods := drawNear(t, true)
+		nodes, pods := drawInterPod(t, true)
 		for range len(pods) + 1 {
 			var n int
 			results := Place(nodes, pods)
@@ -735,16 +767,16 @@ func BenchmarkPlace1000PodsOfTenDeploymentsOn5000Nodes(b *testing.B) {
 		change func(p *Pod, app string)
 	}{
 		{"plain", func(*Pod, string) {}},
-		{"anti-affinity by node", func(p *Pod, app string) { p.Affinity = apartFrom(nearTo(host, app)) }},
+		{"anti-affinity by node", func(p *Pod, app string) { p.Affinity = antiAffinity(podTerm(host, app)) }},
 		{"preferred anti-affinity by node", func(p *Pod, app string) {
-			p.Affinity = &spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 100, Term: nearTo(host, app)}}}}
+			p.Affinity = &spec.Affinity{PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 100, Term: podTerm(host, app)}}}}
 		}},
-		{"spread over zones", func(p *Pod, app string) { p.Spread = evenly(zone, selects(app)) }},
-		{"spread over nodes", func(p *Pod, app string) { p.Spread = evenly(host, selects(app)) }},
+		{"spread over zones", func(p *Pod, app string) { p.Spread = spreadOver(zone, selects(app)) }},
+		{"spread over nodes", func(p *Pod, app string) { p.Spread = spreadOver(host, selects(app)) }},
 		{"spread over zones, and over nodes if possible", func(p *Pod, app string) {
-			p.Spread = append(evenly(zone, selects(app)), evenly(host, selects(app), anyway)...)
+			p.Spread = append(spreadOver(zone, selects(app)), spreadOver(host, selects(app), anyway)...)
 		}},
-		{"affinity by zone", func(p *Pod, app string) { p.Affinity = together(nearTo(zone, app)) }},
+		{"affinity by zone", func(p *Pod, app string) { p.Affinity = podAffinity(podTerm(zone, app)) }},
 	} {
 		pods := make([]Pod, 1000)
 		for i := range pods {

@@ -73,14 +73,19 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.CannotStart = "no space left" }), ready("b")}, node: "b",
 		},
 		"nodes that can't start pods": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.CannotStart = "no space left" }), with(ready("b"), func(n *Node) { n.CannotStart = "it is read-only" })},
-			why:   "0/2 nodes fit: 1 can't start pods: it is read-only, 1 can't start pods: no space left",
+			nodes: []Node{
+				with(ready("a"), func(n *Node) { n.CannotStart = "no space left" }),
+				with(ready("b"), func(n *Node) { n.CannotStart = "it is read-only" }),
+			},
+			why: "0/2 nodes fit: 1 can't start pods: it is read-only, 1 can't start pods: no space left",
 		},
 		"privileges": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Privilege }), ready("b")}, pod: func(p *Pod) { p.Needs = Privilege }, node: "b",
 		},
 		"privileges that no node allows": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Privilege })}, pod: func(p *Pod) { p.Needs, p.Privilege = Privilege|Mounts, "spec.hostPID" },
+			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Privilege })}, pod: func(p *Pod) {
+				p.Needs, p.Privilege = Privilege|Mounts, "spec.hostPID"
+			},
 			why: "0/1 nodes fit: 1 without --allow-privileged-pods for spec.hostPID",
 		},
 		"host paths in the allowed directories": {
@@ -88,15 +93,20 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			pod:   func(p *Pod) { p.HostPaths = []string{"/data", "/srv/a"} }, node: "a",
 		},
 		"a host path outside the allowed directories": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })}, pod: func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
-			why: "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
+			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })},
+			pod:   func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
+			why:   "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
 		},
 		"all host paths allowed": {
-			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.AnyHostPath = true }), with(ready("c"), func(n *Node) { n.HostPaths = []string{"/"} })},
-			pod:   func(p *Pod) { p.HostPaths = []string{"/etc"} }, node: "b",
+			nodes: []Node{
+				ready("a"), with(ready("b"), func(n *Node) { n.AnyHostPath = true }), with(ready("c"), func(n *Node) { n.HostPaths = []string{"/"} }),
+			},
+			pod: func(p *Pod) { p.HostPaths = []string{"/etc"} }, node: "b",
 		},
 		"a host port in use": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.Bound = []Bound{{HostPorts: []spec.HostPort{{Protocol: "TCP", Number: 80}}}} }), ready("b")},
+			nodes: []Node{
+				with(ready("a"), func(n *Node) { n.Bound = []Bound{{HostPorts: []spec.HostPort{{Protocol: "TCP", Number: 80}}}} }), ready("b"),
+			},
 			pod: func(p *Pod) {
 				p.HostPorts = []spec.HostPort{{Protocol: "UDP", Number: 53}, {Protocol: "TCP", Number: 80}}
 			}, node: "b",
@@ -107,7 +117,8 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 		},
 		"a host port where pods have no network": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.SharesNetwork = true })},
-			pod:   func(p *Pod) { p.HostPorts = []spec.HostPort{{Protocol: "TCP", Number: 80}} }, why: "0/1 nodes fit: 1 without a pod network, so without host ports",
+			pod:   func(p *Pod) { p.HostPorts = []spec.HostPort{{Protocol: "TCP", Number: 80}} },
+			why:   "0/1 nodes fit: 1 without a pod network, so without host ports",
 		},
 		"an image where images are ignored": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Images }), ready("b")},
@@ -260,10 +271,11 @@ func TestExcludeNodeAffectsOnlyOnePod(t *testing.T) {
 func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 	got := PodOf(&spec.Pod{
 		Meta: spec.Meta{Namespace: "n", Name: "p", Owner: &spec.OwnerRef{UID: "o"}},
-		Spec: spec.PodSpec{HostNetwork: true, ShareProcessNamespace: true, Volumes: []spec.Volume{{Name: "v", HostPath: "/srv/"}}, NodeSelector: map[string]string{"a": "b"}, Containers: []spec.Container{
-			{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 1, MemoryBytes: 2}}},
-			{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 3, MemoryBytes: 4}}, Image: "x"},
-		}},
+		Spec: spec.PodSpec{HostNetwork: true, ShareProcessNamespace: true, Volumes: []spec.Volume{{Name: "v", HostPath: "/srv/"}},
+			NodeSelector: map[string]string{"a": "b"}, Containers: []spec.Container{
+				{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 1, MemoryBytes: 2}}},
+				{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 3, MemoryBytes: 4}}, Image: "x"},
+			}},
 	})
 	want := Pod{
 		Name: spec.ObjectName{Namespace: "n", Name: "p"}, Requests: spec.ResourceList{MilliCPU: 4, MemoryBytes: 6},
@@ -324,7 +336,9 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 		nodes[i] = Node{
 			Name: fmt.Sprint("n", i), Ready: rapid.IntRange(0, 5).Draw(t, "ready") > 0, Cordoned: rapid.IntRange(0, 5).Draw(t, "cordoned") == 0,
 			MaxPods: rapid.IntRange(0, 30).Draw(t, "max pods"), LastChoice: rapid.IntRange(0, 3).Draw(t, "last") == 0,
-			LacksNetwork: rapid.IntRange(0, 4).Draw(t, "lacks network") == 0, Lacks: Need(rapid.Uint8Max(15).Draw(t, "lacks")) & Need(rapid.Uint8Max(15).Draw(t, "and")), HostPaths: paths.Draw(t, "host paths"), Labels: labels.Draw(t, "labels"), Allocatable: amounts(1000),
+			LacksNetwork: rapid.IntRange(0, 4).Draw(t, "lacks network") == 0,
+			Lacks:        Need(rapid.Uint8Max(15).Draw(t, "lacks")) & Need(rapid.Uint8Max(15).Draw(t, "and")),
+			HostPaths:    paths.Draw(t, "host paths"), Labels: labels.Draw(t, "labels"), Allocatable: amounts(1000),
 		}
 		for range rapid.IntRange(0, 3).Draw(t, "bound") {
 			nodes[i].Bound = append(nodes[i].Bound, Bound{Owner: owners.Draw(t, "owner"), Requests: amounts(300)})
@@ -332,7 +346,10 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 	}
 	kinds := make([]Pod, rapid.IntRange(1, 6).Draw(t, "kinds"))
 	for i := range kinds {
-		kinds[i] = Pod{Owner: owners.Draw(t, "owner"), Selector: labels.Draw(t, "selector"), Needs: needs.Draw(t, "needs"), HostPaths: paths.Draw(t, "mounted"), Requests: few.Draw(t, "requests"), HostNetwork: rapid.IntRange(0, 3).Draw(t, "host network") == 0}
+		kinds[i] = Pod{
+			Owner: owners.Draw(t, "owner"), Selector: labels.Draw(t, "selector"), Needs: needs.Draw(t, "needs"), HostPaths: paths.Draw(t,
+				"mounted"), Requests: few.Draw(t, "requests"), HostNetwork: rapid.IntRange(0, 3).Draw(t, "host network") == 0,
+		}
 	}
 	pods := make([]Pod, rapid.IntRange(0, 150).Draw(t, "pods"))
 	for i := range pods {
@@ -380,7 +397,8 @@ func TestPlacementNeverOvercommitsAndDoesNotDependOnTheOrderOfNodes(t *testing.T
 				continue
 			}
 			n := byName[r.Node]
-			if !n.Ready || n.Cordoned || r.Node == p.ExcludeNode || p.Needs&n.Lacks != 0 || len(p.HostPaths) > len(n.HostPaths) || !selected(n.Labels, p.Selector) {
+			if !n.Ready || n.Cordoned || r.Node == p.ExcludeNode || p.Needs&n.Lacks != 0 ||
+				len(p.HostPaths) > len(n.HostPaths) || !selected(n.Labels, p.Selector) {
 				t.Fatalf("pod %+v on node %+v", p, n)
 			}
 			n.Bound = append(n.Bound, Bound{Requests: p.Requests, Owner: p.Owner})

@@ -24,19 +24,49 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 		given   string
 		refused string
 	}{
-		"no nodes":                      {pool: Default, given: "[]"},
-		"no node needs a CIDR":          {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
-		"by name":                       {pool: Default, nodes: []Node{{Name: "b", NeedsCIDR: true}, {Name: "a", NeedsCIDR: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]"},
-		"a node keeps its CIDR":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
-		"a gap is filled":               {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", CIDR: cidr("10.77.2.0/24")}, {Name: "c", NeedsCIDR: true}, {Name: "d", NeedsCIDR: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]"},
-		"an unneeded CIDR stays taken": {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
-		"CIDRs from an earlier pool":               {pool: "10.0.0.0/8", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/23")}, {Name: "b", CIDR: cidr("10.0.2.128/25")}, {Name: "c", NeedsCIDR: true}}, given: "[{c 10.0.3.0/24}]"},
-		"larger than the pool":          {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/8")}, {Name: "b", NeedsCIDR: true}}, given: "[]", refused: "node b:"},
-		"a node's own address":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]"},
-		"an address that is not IPv4":   {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]"},
-		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete unused nodes"},
-		"a pool that was full before":   {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.77.4.0/24")}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[]", refused: "node b and 1 more:"},
-		"pool ends at an octet boundary":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
+		"no nodes":             {pool: Default, given: "[]"},
+		"no node needs a CIDR": {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
+		"by name": {
+			pool: Default, nodes: []Node{{Name: "b", NeedsCIDR: true}, {Name: "a", NeedsCIDR: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]",
+		},
+		"a node keeps its CIDR": {
+			pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}},
+			given: "[{b 10.77.1.0/24}]",
+		},
+		"a gap is filled": {
+			pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", CIDR: cidr("10.77.2.0/24")},
+				{Name: "c", NeedsCIDR: true}, {Name: "d", NeedsCIDR: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]",
+		},
+		"an unneeded CIDR stays taken": {
+			pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]",
+		},
+		"CIDRs from an earlier pool": {
+			pool: "10.0.0.0/8", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/23")}, {Name: "b", CIDR: cidr("10.0.2.128/25")},
+				{Name: "c", NeedsCIDR: true}}, given: "[{c 10.0.3.0/24}]",
+		},
+		"larger than the pool": {
+			pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/8")}, {Name: "b", NeedsCIDR: true}},
+			given: "[]", refused: "node b:",
+		},
+		"a node's own address": {
+			pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]",
+		},
+		"an address that is not IPv4": {
+			pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]",
+		},
+		"a full pool": {
+			pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}},
+			given:   "[{a 10.77.4.0/24} {b 10.77.5.0/24}]",
+			refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete unused nodes",
+		},
+		"a pool that was full before": {
+			pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.77.4.0/24")}, {Name: "b", NeedsCIDR: true},
+				{Name: "c", NeedsCIDR: true}}, given: "[]", refused: "node b and 1 more:",
+		},
+		"pool ends at an octet boundary": {
+			pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}},
+			given: "[{a 10.0.255.0/24}]", refused: "node b:",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			given, refused := Decide(cidr(c.pool), c.nodes)
@@ -58,7 +88,8 @@ func TestInvalidPoolsAreRejected(t *testing.T) {
 	}
 	for bad, says := range map[string]string{
 		"": "must be an IPv4 network", "fd00::/64": "must be an IPv4 network", "10.0.0.0/7": "/8 to /24", "10.77.0.0/25": "/8 to /24",
-		"10.77.1.0/16": "did you mean 10.77.0.0/16", "127.77.0.0/16": "overlaps 127.0.0.0/8", "224.0.0.0/8": "overlaps", "169.254.7.0/24": "overlaps", "0.0.0.0/8": "overlaps",
+		"10.77.1.0/16": "did you mean 10.77.0.0/16", "127.77.0.0/16": "overlaps 127.0.0.0/8", "224.0.0.0/8": "overlaps",
+		"169.254.7.0/24": "overlaps", "0.0.0.0/8": "overlaps",
 	} {
 		if err := Check(cidr(bad)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v, want %q", bad, err, says)
@@ -80,7 +111,11 @@ func TestNoTwoNodesEverOverlap(t *testing.T) {
 				n.NeedsCIDR = rapid.Bool().Draw(t, "wants")
 				nodes[name] = n
 			default:
-				nodes[name] = Node{Name: name, NeedsCIDR: rapid.Bool().Draw(t, "wants"), Address: netip.AddrFrom4([4]byte{10, 77, byte(rapid.IntRange(0, 9).Draw(t, "net")), 1})}
+				nodes[name] = Node{
+					Name: name, NeedsCIDR: rapid.Bool().Draw(t, "wants"), Address: netip.AddrFrom4([4]byte{
+						10, 77, byte(rapid.IntRange(0, 9).Draw(t, "net")), 1,
+					}),
+				}
 			}
 			pool := rapid.SampledFrom(pools).Draw(t, "pool")
 			var in []Node
@@ -132,7 +167,9 @@ func BenchmarkDecideOneOf5000(b *testing.B) {
 	var nodes []Node
 	at := cidr("10.0.0.0/24")
 	for i := range 5000 {
-		nodes = append(nodes, Node{Name: fmt.Sprint("n", i), CIDR: at, NeedsCIDR: true, Address: netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)})})
+		nodes = append(nodes, Node{
+			Name: fmt.Sprint("n", i), CIDR: at, NeedsCIDR: true, Address: netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)}),
+		})
 		at = next(at)
 	}
 	nodes = append(nodes, Node{Name: "new", NeedsCIDR: true})

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// every returns n attempts with the given period and CPU times.
-func every(n int, period time.Duration, cpu ...time.Duration) (all []spec.Attempt) {
+// attemptsEvery returns n attempts with the given period and CPU times.
+func attemptsEvery(n int, period time.Duration, cpu ...time.Duration) (all []spec.Attempt) {
 	for i := range n {
 		all = append(all, spec.Attempt{Start: time.Unix(1000, 0).Add(time.Duration(i) * period), CPU: cpu[i%len(cpu)]})
 	}
@@ -18,7 +18,7 @@ func every(n int, period time.Duration, cpu ...time.Duration) (all []spec.Attemp
 
 func TestCostIsAverageOfRecentAttempts(t *testing.T) {
 	const ms = time.Millisecond
-	hung := every(3, 40*time.Second, -1)
+	hung := attemptsEvery(3, 40*time.Second, -1)
 	hung[2].Duration = 40 * time.Second
 	for name, tc := range map[string]struct {
 		attempts      []spec.Attempt
@@ -26,15 +26,15 @@ func TestCostIsAverageOfRecentAttempts(t *testing.T) {
 		want          Cost
 		minute        time.Duration
 	}{
-		"commands":                    {every(8, 10*time.Second, 2*ms), 10 * time.Second, 4 * time.Second, Cost{6, 2 * ms}, 12 * ms},
-		"varying CPU times":                {every(8, time.Second, ms, 3*ms), time.Second, 0, Cost{60, 2 * ms}, 120 * ms},
-		"slower than its period":      {every(8, 2*time.Second, 5*ms), time.Second, 0, Cost{30, 5 * ms}, 150 * ms},
-		"some attempts not measured": {every(8, time.Second, -1, 4*ms), time.Second, 0, Cost{60, 4 * ms}, 240 * ms},
-		"no attempt measured":               {every(8, time.Second, -1), time.Second, 0, Cost{60, -1}, -1},
-		"one attempt":                {every(1, time.Second, ms), time.Second, 0, Cost{-1, ms}, -1},
-		"idle":              {every(8, time.Second, ms), time.Second, 8 * time.Second, Cost{0, ms}, 0},
-		"idle after one attempt":    {every(1, time.Second, ms), time.Second, time.Minute, Cost{0, ms}, 0},
-		"hanging":              {hung, 10 * time.Second, 80 * time.Second, Cost{1.5, -1}, -1},
+		"commands":                   {attemptsEvery(8, 10*time.Second, 2*ms), 10 * time.Second, 4 * time.Second, Cost{6, 2 * ms}, 12 * ms},
+		"varying CPU times":          {attemptsEvery(8, time.Second, ms, 3*ms), time.Second, 0, Cost{60, 2 * ms}, 120 * ms},
+		"slower than its period":     {attemptsEvery(8, 2*time.Second, 5*ms), time.Second, 0, Cost{30, 5 * ms}, 150 * ms},
+		"some attempts not measured": {attemptsEvery(8, time.Second, -1, 4*ms), time.Second, 0, Cost{60, 4 * ms}, 240 * ms},
+		"no attempt measured":        {attemptsEvery(8, time.Second, -1), time.Second, 0, Cost{60, -1}, -1},
+		"one attempt":                {attemptsEvery(1, time.Second, ms), time.Second, 0, Cost{-1, ms}, -1},
+		"idle":                       {attemptsEvery(8, time.Second, ms), time.Second, 8 * time.Second, Cost{0, ms}, 0},
+		"idle after one attempt":     {attemptsEvery(1, time.Second, ms), time.Second, time.Minute, Cost{0, ms}, 0},
+		"hanging":                    {hung, 10 * time.Second, 80 * time.Second, Cost{1.5, -1}, -1},
 	} {
 		if got := costOf(tc.attempts, tc.period, tc.quiet); got != tc.want || got.PerMinute() != tc.minute {
 			t.Errorf("%s: %+v, %v a minute; want %+v, %v", name, got, got.PerMinute(), tc.want, tc.minute)

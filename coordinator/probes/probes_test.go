@@ -17,7 +17,7 @@ var (
 	t0   = time.Unix(1000, 0)
 )
 
-func declared(t *Table, epoch int64, ids ...spec.ProbeID) {
+func declareProbes(t *Table, epoch int64, ids ...spec.ProbeID) {
 	var ps []spec.ProbeState
 	for _, id := range ids {
 		ps = append(ps, spec.ProbeState{ID: id, Period: time.Second})
@@ -34,7 +34,7 @@ var all = Filter{}
 
 func TestUpdatesForOldEpochAreIgnored(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	table.SetVerdict(table.Handle(Key{live, 6}), &spec.ProbeState{Verdict: spec.ResultFailure})
 	observe(table, Key{live, 6}, spec.Attempt{Start: t0, Result: spec.ResultFailure})
 	if r := table.List(all)[0]; r.Verdict != spec.ResultUnknown || r.Last != nil {
@@ -44,13 +44,13 @@ func TestUpdatesForOldEpochAreIgnored(t *testing.T) {
 
 func TestNewEpochResetsProbeState(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultSuccess, Since: t0})
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	if r := table.List(all)[0]; r.Verdict != spec.ResultSuccess {
 		t.Errorf("verdict = %v after the same declaration, want success", r.Verdict)
 	}
-	declared(table, 8, live)
+	declareProbes(table, 8, live)
 	if r := table.List(all)[0]; r.Verdict != spec.ResultUnknown {
 		t.Errorf("verdict = %v after a new epoch, want unknown", r.Verdict)
 	}
@@ -58,7 +58,7 @@ func TestNewEpochResetsProbeState(t *testing.T) {
 
 func TestOnlyTheLastEightAttemptsAreKept(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	for i := range 11 {
 		observe(table, Key{live, 7}, spec.Attempt{Start: t0.Add(time.Duration(i) * time.Second), Result: spec.ResultSuccess})
 	}
@@ -73,7 +73,7 @@ func TestOnlyTheLastEightAttemptsAreKept(t *testing.T) {
 
 func TestSubscriberSeesVerdictChangesAndDeletions(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	sub := table.Subscribe(all)
 	rows := sub.Take(10)
 	defer sub.Close()
@@ -97,7 +97,7 @@ func TestSubscriberSeesVerdictChangesAndDeletions(t *testing.T) {
 
 func TestSubscriberGetsOnlyMatchingRows(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	failing := Filter{Namespace: "default", Pod: "web", Node: "node-1", Match: func(r *Row) bool { return r.Verdict == spec.ResultFailure }}
 	sub := table.Subscribe(failing)
 	rows := sub.Take(10)
@@ -117,7 +117,9 @@ func TestSubscriberGetsOnlyMatchingRows(t *testing.T) {
 			got = append(got, c.Type)
 		}
 	}
-	for i, v := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultFailure, spec.ResultSuccess, spec.ResultUnknown, spec.ResultFailure} {
+	for i, v := range []spec.Result{
+		spec.ResultSuccess, spec.ResultFailure, spec.ResultFailure, spec.ResultSuccess, spec.ResultUnknown, spec.ResultFailure,
+	} {
 		table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(i) * time.Second)})
 		take()
 	}
@@ -139,7 +141,8 @@ func TestPagesHaveEveryRowOnce(t *testing.T) {
 	for i := range 10 {
 		uid := fmt.Sprint("u", i)
 		id := spec.ProbeID{PodUID: uid, Container: "c", Kind: spec.Liveness}
-		table.Declare(uid, spec.ObjectName{Namespace: "default", Name: fmt.Sprint("pod-", i)}, fmt.Sprint("n", i%2), 1, []spec.ProbeState{{ID: id}})
+		table.Declare(uid, spec.ObjectName{Namespace: "default", Name: fmt.Sprint("pod-", i)},
+			fmt.Sprint("n", i%2), 1, []spec.ProbeState{{ID: id}})
 		if i%2 == 0 {
 			want = append(want, id)
 		}
@@ -155,7 +158,8 @@ func TestPagesHaveEveryRowOnce(t *testing.T) {
 			got, last = append(got, r.ID), r.Pod.Name
 		}
 		if last == "pod-2" { // add one pod and remove another between pages
-			table.Declare("new", spec.ObjectName{Namespace: "default", Name: "pod-0a"}, "n0", 1, []spec.ProbeState{{ID: spec.ProbeID{PodUID: "new"}}})
+			table.Declare("new", spec.ObjectName{Namespace: "default", Name: "pod-0a"}, "n0",
+				1, []spec.ProbeState{{ID: spec.ProbeID{PodUID: "new"}}})
 			table.Forget("u8", 1)
 			want = slices.Delete(want, 4, 5)
 		}
@@ -234,7 +238,7 @@ func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 
 func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	sub := table.Subscribe(all)
 	if sub.Synced() {
 		t.Error("synced before the initial rows were taken")
@@ -274,7 +278,8 @@ func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 		}
 		got = append(got, fmt.Sprint(c.Row.ID.PodUID, " ", c.Row.Verdict))
 	}
-	if want := []string{"came " + spec.ResultFailure.String(), "came-and-went-again " + spec.ResultUnknown.String()}; !slices.Equal(got, want) {
+	if want := []string{"came " + spec.ResultFailure.String(),
+		"came-and-went-again " + spec.ResultUnknown.String()}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if more := sub.Take(10); len(more) != 0 {
@@ -284,12 +289,12 @@ func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 
 func TestUpdatesForRemovedProbeAreIgnored(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	late := table.Handle(Key{live, 7})
 	sub := table.Subscribe(all)
 	defer sub.Close()
 	table.Forget("u1", 7)
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	sub.Take(10)
 	table.SetVerdict(late, &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
 	if c := sub.Take(10); len(c) != 0 {
@@ -302,12 +307,14 @@ func TestUpdatesForRemovedProbeAreIgnored(t *testing.T) {
 
 func TestStalledSubscriberDoesNotRetainRemovedRows(t *testing.T) {
 	table := New()
-	declared(table, 7, live)
+	declareProbes(table, 7, live)
 	sub := table.Subscribe(all)
 	defer sub.Close()
 	for i := range 10_000 {
 		uid := fmt.Sprint("came-and-went-", i)
-		table.Declare(uid, spec.ObjectName{Namespace: "default", Name: uid}, "n1", 8, []spec.ProbeState{{ID: spec.ProbeID{PodUID: uid, Container: "c", Kind: spec.Liveness}}})
+		table.Declare(uid, spec.ObjectName{Namespace: "default", Name: uid}, "n1", 8, []spec.ProbeState{
+			{ID: spec.ProbeID{PodUID: uid, Container: "c", Kind: spec.Liveness}},
+		})
 		table.Forget(uid, 8)
 	}
 	if n := len(sub.order); n > 4 {

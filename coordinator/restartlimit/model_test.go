@@ -192,8 +192,8 @@ func (f *fleet) settle() {
 	}
 }
 
-// within counts the pods that were restarted after since.
-func (f *fleet) within(since time.Duration) int {
+// restartedSince counts the pods that were restarted after since.
+func (f *fleet) restartedSince(since time.Duration) int {
 	pods := map[string]bool{}
 	for _, r := range f.restarts {
 		if r.at > since {
@@ -258,7 +258,7 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 			default:
 				f.randomStep(t)
 			}
-			n := f.within(f.now - f.settings.Window)
+			n := f.restartedSince(f.now - f.settings.Window)
 			if n > f.limit() {
 				t.Fatalf("%d of %d pods were restarted within a window, want at most %d", n, len(f.pods), f.limit())
 			}
@@ -286,7 +286,7 @@ func TestOutageRestartsAtMostTheShare(t *testing.T) {
 			} else {
 				f.randomStep(t)
 			}
-			if n := f.within(begun); n > f.limit() {
+			if n := f.restartedSince(begun); n > f.limit() {
 				t.Fatalf("%d of %d pods were restarted in an outage of %v, want at most %d", n, len(f.pods), f.now-begun, f.limit())
 			}
 		}
@@ -351,8 +351,8 @@ func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 		if resumed && !f.limiter.Resume() {
 			t.Fatal("there was nothing to resume")
 		}
-		before, began := f.within(-1), f.now
-		revives := rapid.Bool().Draw(t, "restarted pods are live")
+		before, began := f.restartedSince(-1), f.now
+		recovers := rapid.Bool().Draw(t, "restarted pods are live")
 		for range 3 * len(f.pods) {
 			done := len(f.restarts)
 			f.settle()
@@ -361,7 +361,7 @@ func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 				t.Fatalf("%d restarts released together", n)
 			case n == 1 && !resumed && f.now < began+s.ReleaseAfter:
 				t.Fatalf("released too early, after %v", f.now-began)
-			case n == 1 && !revives:
+			case n == 1 && !recovers:
 				was := len(f.restarts)
 				f.now += s.Window - time.Second
 				f.settle()
@@ -382,8 +382,8 @@ func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 				f.now = began + s.ReleaseAfter
 			}
 		}
-		if f.within(-1) != len(f.pods) {
-			t.Fatalf("%d pods were restarted before, and %d of %d in the end: %+v", before, f.within(-1), len(f.pods), f.last)
+		if f.restartedSince(-1) != len(f.pods) {
+			t.Fatalf("%d pods were restarted before, and %d of %d in the end: %+v", before, f.restartedSince(-1), len(f.pods), f.last)
 		}
 	})
 }

@@ -30,8 +30,8 @@ func TestOfThreePodsOneRestartsAndSecondIsDeferred(t *testing.T) {
 	for _, c := range f.pods {
 		f.fail(c)
 	}
-	if f.within(-1) != 1 || !f.restarted(f.pods[0]) || !f.last.Limiting || f.last.Deferred != 2 {
-		t.Errorf("%d restarted, %+v; want the first, and two deferred", f.within(-1), f.last)
+	if f.restartedSince(-1) != 1 || !f.restarted(f.pods[0]) || !f.last.Limiting || f.last.Deferred != 2 {
+		t.Errorf("%d restarted, %+v; want the first, and two deferred", f.restartedSince(-1), f.last)
 	}
 }
 
@@ -49,8 +49,8 @@ func TestNoReleaseWhileTooManyFail(t *testing.T) {
 	f.settle()
 	f.now += time.Hour
 	f.settle()
-	if f.within(-1) != 3 || f.last.Failing != 4 || !f.last.Limiting {
-		t.Errorf("%d restarted, %+v; want 3, and 4 deferred", f.within(-1), f.last)
+	if f.restartedSince(-1) != 3 || f.last.Failing != 4 || !f.last.Limiting {
+		t.Errorf("%d restarted, %+v; want 3, and 4 deferred", f.restartedSince(-1), f.last)
 	}
 	for _, c := range f.pods {
 		if c.failing { // one pod recovers, which leaves three of seven failing
@@ -62,13 +62,13 @@ func TestNoReleaseWhileTooManyFail(t *testing.T) {
 	f.settle()
 	f.now += f.settings.Window - time.Millisecond
 	f.settle()
-	if f.within(-1) != 3 {
-		t.Errorf("%d restarted, want 3: a pod that recovered less than a window ago still counts", f.within(-1))
+	if f.restartedSince(-1) != 3 {
+		t.Errorf("%d restarted, want 3: a pod that recovered less than a window ago still counts", f.restartedSince(-1))
 	}
 	f.now += time.Millisecond
 	f.settle()
-	if f.within(-1) != 4 {
-		t.Errorf("%d restarted, want one more", f.within(-1))
+	if f.restartedSince(-1) != 4 {
+		t.Errorf("%d restarted, want one more", f.restartedSince(-1))
 	}
 }
 
@@ -87,18 +87,18 @@ func TestAPodThatKeepsFailingAloneIsRestartedEachTime(t *testing.T) {
 func TestUnresponsiveAgentDoesNotBlockOtherPods(t *testing.T) {
 	f := newFleet(5, 5, settings())
 	f.settle()
-	var mute, asks *container
+	var mute, requester *container
 	for _, c := range f.pods {
 		switch {
 		case c.allowed && mute == nil:
 			mute = c
-		case !c.allowed && asks == nil:
-			asks = c
+		case !c.allowed && requester == nil:
+			requester = c
 		}
 	}
 	f.links[mute.Node].up = false
-	asks.failing = true
-	f.act(asks)
+	requester.failing = true
+	f.act(requester)
 	for range 3 {
 		for _, node := range f.nodes() {
 			for f.links[node].up && (f.deliver(node, true) || f.deliver(node, false)) {
@@ -107,14 +107,14 @@ func TestUnresponsiveAgentDoesNotBlockOtherPods(t *testing.T) {
 		f.now += revokeTimeout
 		f.decide()
 	}
-	if asks.failing {
+	if requester.failing {
 		t.Errorf("the restart is still deferred: %+v", f.last)
 	}
 }
 
 func TestLimitUsesActualPodCount(t *testing.T) {
 	for name, tc := range map[string]struct{ there, wanted, pods, most int }{
-		"all replicas exist":                     {10, 10, 10, 5},
+		"all replicas exist":                {10, 10, 10, 5},
 		"surge during a rollout":            {12, 10, 10, 5},
 		"only some fit":                     {4, 10, 4, 2},
 		"the last one may still restart":    {1, 3, 3, 1},

@@ -29,7 +29,7 @@ type world struct {
 	pods  map[string]*agent
 
 	mu      sync.Mutex
-	said    []string
+	events  []string
 	woken   []string
 	changed int
 }
@@ -46,7 +46,7 @@ type agent struct {
 func (w *world) Record(ref spec.ObjectRef, kind, reason, message string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.said = append(w.said, fmt.Sprintf("%s %s/%s %s: %s", kind, ref.Kind, ref.Name, reason, message))
+	w.events = append(w.events, fmt.Sprintf("%s %s/%s %s: %s", kind, ref.Kind, ref.Name, reason, message))
 }
 
 func (w *world) put(k store.Key, v store.Value) int64 {
@@ -78,7 +78,9 @@ func (w *world) deployment(replicas int32, annotation string) {
 
 // bind creates a pod of the Deployment on a new node.
 func (w *world) bind(name string) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Owner: &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}}}
+	p := &spec.Pod{
+		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Owner: &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}},
+	}
 	w.put(store.PodKey(p.Key()), p)
 	epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-" + name, Class: spec.Fast})
 	w.pods[name] = &agent{name: name, word: spec.RestartReport{UID: p.UID, Epoch: epoch}}
@@ -123,11 +125,11 @@ func (w *world) settle() {
 				a.restarts++
 			}
 			a.word.Deferred = a.failing
-			word := a.word
-			if word.Restarted {
-				word.Ago = time.Since(a.last)
+			report := a.word
+			if report.Restarted {
+				report.Ago = time.Since(a.last)
 			}
-			w.table.Observe("node-"+name, []spec.RestartReport{word})
+			w.table.Observe("node-"+name, []spec.RestartReport{report})
 		}
 		w.pause()
 	}
@@ -294,9 +296,10 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 		if s := w.decision(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}
-		if len(w.said) != 2 || !strings.HasPrefix(w.said[0], "Warning Deployment/site RestartsHeld: More than 50% of the pods fail liveness within 1m0s") ||
-			!strings.HasPrefix(w.said[1], "Normal Deployment/site RestartsReleased: ") {
-			t.Errorf("said %q", w.said)
+		if len(w.events) != 2 ||
+			!strings.HasPrefix(w.events[0], "Warning Deployment/site RestartsHeld: More than 50% of the pods fail liveness within 1m0s") ||
+			!strings.HasPrefix(w.events[1], "Normal Deployment/site RestartsReleased: ") {
+			t.Errorf("said %q", w.events)
 		}
 	})
 }
@@ -387,19 +390,19 @@ func TestReportsFromOtherNodesAreIgnored(t *testing.T) {
 }
 
 func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
-	for name, looked := range map[string]bool{"before indexing": false, "before the first decision": true} {
+	for name, indexed := range map[string]bool{"before indexing": false, "before the first decision": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				w.deployment(3, "")
 				w.stop() // the table no longer updates in the background
 				w.bind("a")
 				v := w.cache.View()
-				if looked {
+				if indexed {
 					w.table.fill(v)
 				}
-				word := w.pods["a"].word
-				word.Deferred = true
-				w.table.Observe("node-a", []spec.RestartReport{word})
+				report := w.pods["a"].word
+				report.Deferred = true
+				w.table.Observe("node-a", []spec.RestartReport{report})
 				w.table.pass()
 				if s := w.decision(); s.Deferred != 1 {
 					t.Errorf("%+v, want it deferred", s)

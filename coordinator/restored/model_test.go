@@ -67,7 +67,7 @@ func (h *history) step(t *rapid.T) {
 
 func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 	nodes := [2]string{"n0", "n1"}
-	goesOn, moved := 0, 0
+	confirmedCount, moved := 0, 0
 	scenario := func(t *rapid.T) {
 		h := &history{epoch: rapid.Int64Range(2, 50).Draw(t, "first"), held: [2]map[int64]*instance{{}, {}}}
 		for range rapid.IntRange(0, 10).Draw(t, "before") {
@@ -136,17 +136,17 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		case !rewritten && epoch != newest:
 			t.Fatalf("the binding keeps epoch %d although epoch %d exists", epoch, newest)
 		case !rewritten:
-			goesOn++
+			confirmedCount++
 		case h.moves > 0:
 			moved++
 		}
 	}
 	for range 100 { // repeat until both outcomes have occurred
-		if rapid.Check(t, scenario); goesOn > 0 && moved > 0 {
+		if rapid.Check(t, scenario); confirmedCount > 0 && moved > 0 {
 			break
 		}
 	}
-	if goesOn == 0 || moved == 0 {
-		t.Errorf("the model lacks coverage: %d bindings were confirmed, %d were rewritten after moves", goesOn, moved)
+	if confirmedCount == 0 || moved == 0 {
+		t.Errorf("the model lacks coverage: %d bindings were confirmed, %d were rewritten after moves", confirmedCount, moved)
 	}
 }

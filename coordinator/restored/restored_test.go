@@ -139,16 +139,17 @@ func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
 }
 
 func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
-	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}, func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
-		time.Sleep(144 * time.Second)
-		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Errorf("%d rewrites before the node has reported, want 0", n)
-		}
-		w.ReportLocalPods(cache.View(), "n1", nil)
-		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 1 {
-			t.Errorf("%d rewrites after the node reported no such pod, want 1", n)
-		}
-	})
+	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}},
+		func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
+			time.Sleep(144 * time.Second)
+			if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
+				t.Errorf("%d rewrites before the node has reported, want 0", n)
+			}
+			w.ReportLocalPods(cache.View(), "n1", nil)
+			if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 1 {
+				t.Errorf("%d rewrites after the node reported no such pod, want 1", n)
+			}
+		})
 }
 
 func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
@@ -187,7 +188,9 @@ func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
 }
 
 func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
-	ready := &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}}
+	ready := &spec.ReportedStatus{
+		Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}},
+	}
 	inWindow(t, markUnreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
 		write := func(txn store.Txn) int64 {
 			t.Helper()
@@ -201,7 +204,9 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			return rev
 		}
 		name := pods(cache.View())[0].Key()
-		epoch := write(store.Txn{Then: []store.Write{{Key: store.BindingKey(name), Value: &spec.Binding{UID: "u", Node: "n1", Class: spec.Fast}}}})
+		epoch := write(store.Txn{
+			Then: []store.Write{{Key: store.BindingKey(name), Value: &spec.Binding{UID: "u", Node: "n1", Class: spec.Fast}}},
+		})
 		pod := pods(cache.View())[0].Pod.Clone()
 		pod.Annotations = map[string]string{"muster.dev/failover": "fast"}
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: pod}}})
@@ -250,7 +255,9 @@ func TestRestoredPodIsNotReadyUntilReported(t *testing.T) {
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true}},
 	}}
 	got := markUnreported(was, time.Now())
-	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{}, Reported: got}) {
+	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{
+		Pod: &spec.Pod{}, Binding: &spec.Binding{}, Reported: got,
+	}) {
 		t.Errorf("got %+v", got.Status)
 	}
 	if !was.Status.Ready() || !was.Status.Containers[0].Ready {
@@ -268,7 +275,9 @@ func open(t *testing.T, dir string) *etcd.Store {
 	if err != nil {
 		t.Fatal(err)
 	}
-	db, err := etcd.Open(t.Context(), etcd.Config{Dir: filepath.Join(dir, "etcd"), Codec: wire.Codec{Kinds: kind.Records(), Secrets: key}, UnsafeNoSync: true, Log: quiet})
+	db, err := etcd.Open(t.Context(), etcd.Config{
+		Dir: filepath.Join(dir, "etcd"), Codec: wire.Codec{Kinds: kind.Records(), Secrets: key}, UnsafeNoSync: true, Log: quiet,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -283,7 +292,9 @@ func save(t *testing.T, db *etcd.Store, path string) {
 	}
 	var w *snapshot.Writer
 	err = db.Copy(t.Context(), func(revision int64) (err error) {
-		w, err = snapshot.NewWriter(io.Writer(f), snapshot.Header{Muster: "x", Cluster: "c", Generation: 1, Revision: revision, Time: time.Now(), LeaseTTL: 10 * time.Second})
+		w, err = snapshot.NewWriter(io.Writer(f), snapshot.Header{
+			Muster: "x", Cluster: "c", Generation: 1, Revision: revision, Time: time.Now(), LeaseTTL: 10 * time.Second,
+		})
 		return err
 	}, func(r etcd.Raw) error { return w.Add(snapshot.Record(r)) })
 	if err := errors.Join(err, w.Close(), f.Close()); err != nil {
@@ -312,8 +323,16 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 			store.Write{Key: store.BindingKey(name(2*i + 1)), Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}})
 		epochs[store.BindingKey(name(2*i)).String()], epochs[store.BindingKey(name(2*i+1)).String()] = rev, rev
 	}
-	put(db, store.Write{Key: store.Key{Family: store.NodeLeases, Name: "n1"}, Value: &spec.NodeLease{State: spec.LeaseSealed, Grantor: "o", Session: 3, TTL: 5 * time.Minute, Quarantined: true}})
-	put(db, store.Write{Key: store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, Value: &spec.Secret{Meta: spec.Meta{Namespace: "default", Name: "s"}, Type: "Opaque", Data: map[string][]byte{"a": []byte("b")}}})
+	put(db, store.Write{
+		Key: store.Key{Family: store.NodeLeases, Name: "n1"}, Value: &spec.NodeLease{
+			State: spec.LeaseSealed, Grantor: "o", Session: 3, TTL: 5 * time.Minute, Quarantined: true,
+		},
+	})
+	put(db, store.Write{
+		Key: store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, Value: &spec.Secret{
+			Meta: spec.Meta{Namespace: "default", Name: "s"}, Type: "Opaque", Data: map[string][]byte{"a": []byte("b")},
+		},
+	})
 	put(db, store.Write{Key: store.Key{Family: store.Leader, Name: "leader"}, Value: &spec.Leadership{Owner: "o"}})
 	save(t, db, file)
 	if err := db.Close(); err != nil {
@@ -372,7 +391,11 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	}
 	// Conditions on the old epochs still succeed, and new epochs are higher.
 	key := store.BindingKey(name(7))
-	rev, err := db.Commit(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{{Key: key, Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}}}})
+	rev, err := db.Commit(t.Context(), store.Txn{
+		If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{
+			{Key: key, Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}},
+		},
+	})
 	if err != nil || rev <= state.Generation {
 		t.Errorf("written at %d, %v", rev, err)
 	}

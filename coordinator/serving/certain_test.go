@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// distant is a store with slow responses. It stops responding when cut is set.
-type distant struct {
+// slowStore is a store with slow responses. It stops responding when cut is set.
+type slowStore struct {
 	store.Store
 	delay time.Duration
 	cut   atomic.Bool
@@ -19,7 +19,7 @@ type distant struct {
 	asked atomic.Pointer[time.Time]
 }
 
-func (d *distant) answer(ctx context.Context, sent time.Time) error {
+func (d *slowStore) answer(ctx context.Context, sent time.Time) error {
 	if d.cut.Load() {
 		<-ctx.Done()
 		return ctx.Err()
@@ -29,14 +29,14 @@ func (d *distant) answer(ctx context.Context, sent time.Time) error {
 	return nil
 }
 
-func (d *distant) KeepAlive(ctx context.Context, id store.LeaseID) error {
+func (d *slowStore) KeepAlive(ctx context.Context, id store.LeaseID) error {
 	if err := d.answer(ctx, time.Now()); err != nil {
 		return err
 	}
 	return d.Store.KeepAlive(ctx, id)
 }
 
-func (d *distant) Commit(ctx context.Context, t store.Txn) (int64, error) {
+func (d *slowStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	if err := d.answer(ctx, time.Now()); err != nil {
 		return 0, err
 	}
@@ -47,7 +47,7 @@ func (d *distant) Commit(ctx context.Context, t store.Txn) (int64, error) {
 func TestProofIsValidFromSendTime(t *testing.T) {
 	certain := func(delay, serves time.Duration) (after time.Duration) {
 		bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
-			d := &distant{Store: s, delay: delay}
+			d := &slowStore{Store: s, delay: delay}
 			c, err := Wait(ctx, config("a", "home-a", began), d, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatal(err)

@@ -295,7 +295,8 @@ func TestReplacedRunStops(t *testing.T) {
 		}
 		lost := make(chan error, 1)
 		go func() { lost <- first.Run(ctx) }()
-		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler)) // simulate a copy of the directory with the same identity
+		// simulate a copy of the directory with the same identity
+		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

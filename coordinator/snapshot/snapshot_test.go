@@ -15,7 +15,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-var head = Header{Muster: "0.1.0", Cluster: "0123456789abcdef", Generation: 1, Revision: 1000, Time: time.Unix(1e9, 0).UTC(), LeaseTTL: 10 * time.Second}
+var head = Header{
+	Muster: "0.1.0", Cluster: "0123456789abcdef", Generation: 1, Revision: 1000, Time: time.Unix(1e9, 0).UTC(), LeaseTTL: 10 * time.Second,
+}
 
 func file(t interface{ Fatal(...any) }, h Header, recs []Record) []byte {
 	var b bytes.Buffer
@@ -55,7 +57,8 @@ func TestRoundTrip(t *testing.T) {
 		recs := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) Record {
 			made := rapid.Int64Range(1, 1000).Draw(t, "made")
 			return Record{
-				Key: rapid.StringMatching(`[a-z]{1,8}/[a-z]{1,8}(/[a-z-]{1,20})?`).Draw(t, "key"), Value: rapid.SliceOfN(rapid.Byte(), 0, 2000).Draw(t, "value"),
+				Key:     rapid.StringMatching(`[a-z]{1,8}/[a-z]{1,8}(/[a-z-]{1,20})?`).Draw(t, "key"),
+				Value:   rapid.SliceOfN(rapid.Byte(), 0, 2000).Draw(t, "value"),
 				Created: made, Revision: rapid.Int64Range(made, 1000).Draw(t, "revision"), Version: rapid.Int64Range(1, 1<<62).Draw(t, "version"),
 			}
 		}), 0, 50, func(r Record) string { return r.Key }).Draw(t, "records")
@@ -100,8 +103,8 @@ func TestEveryTruncationIsFound(t *testing.T) {
 	}
 }
 
-// signed appends a valid checksum.
-func signed(b []byte) []byte {
+// withChecksum appends a valid checksum.
+func withChecksum(b []byte) []byte {
 	sum := sha256.Sum256(b)
 	return append(slices.Clone(b), sum[:]...)
 }
@@ -110,16 +113,16 @@ func TestUnknownFormatVersionIsRejected(t *testing.T) {
 	b := file(t, head, some)
 	b = b[:len(b)-sha256.Size]
 	binary.BigEndian.PutUint32(b[len(magic):], Format+1)
-	if _, _, err := readBytes(signed(b)); !errors.Is(err, ErrFormat) {
+	if _, _, err := readBytes(withChecksum(b)); !errors.Is(err, ErrFormat) {
 		t.Errorf("got %v, want %v", err, ErrFormat)
 	}
 }
 
 func TestInvalidContentWithValidChecksumIsRejected(t *testing.T) {
 	for name, recs := range map[string][]Record{
-		"out of order":       {some[2], some[0]},
-		"twice":              {some[0], some[0]},
-		"newer than snapshot": {{Key: "a/b", Revision: 1001, Created: 1, Version: 1}},
+		"out of order":           {some[2], some[0]},
+		"twice":                  {some[0], some[0]},
+		"newer than snapshot":    {{Key: "a/b", Revision: 1001, Created: 1, Version: 1}},
 		"created after modified": {{Key: "a/b", Revision: 3, Created: 4, Version: 1}},
 	} {
 		var b bytes.Buffer

@@ -49,10 +49,10 @@ func bubble(t *testing.T, f func(b *bench)) {
 }
 
 func inBubble(t tester, ctx context.Context, f func(b *bench)) {
-	onto(t, ctx, memory.New(), f)
+	withCacheOn(t, ctx, memory.New(), f)
 }
 
-func onto(t tester, ctx context.Context, m *memory.Store, f func(b *bench)) {
+func withCacheOn(t tester, ctx context.Context, m *memory.Store, f func(b *bench)) {
 	b := &bench{t: t, memory: m}
 	b.faults = storetest.NewFaults(b.memory)
 	b.Cache = store.NewCache(b.faults, slog.New(slog.NewTextHandler(&b.log, nil)))
@@ -315,7 +315,7 @@ func TestHistoryStartsAtFirstView(t *testing.T) {
 		before := &bench{t: t, ctx: t.Context(), memory: m}
 		old := before.set("a", "n1")
 		start := before.set("a", "n2")
-		onto(t, t.Context(), m, func(b *bench) {
+		withCacheOn(t, t.Context(), m, func(b *bench) {
 			if _, err := b.SubscribeAfter(store.Interest{}, old, 1); !errors.Is(err, store.ErrCompacted) {
 				t.Errorf("after a revision older than the first view: %v, want ErrCompacted", err)
 			}
@@ -391,7 +391,9 @@ func TestAClosedSubscriptionIsNotFilledAnyMore(t *testing.T) {
 }
 
 func TestBrokenWatchIsRestarted(t *testing.T) {
-	for name, broken := range map[string]error{"from the last revision": errors.New("connection lost"), "after listing again": store.ErrCompacted, "without an error": nil} {
+	for name, broken := range map[string]error{
+		"from the last revision": errors.New("connection lost"), "after listing again": store.ErrCompacted, "without an error": nil,
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {
 				b.set("stays", "n1")
@@ -480,11 +482,14 @@ func TestCacheAndSubscribersConvergeUnderFaults(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		steps := make([]step, rapid.IntRange(1, 60).Draw(rt, "steps"))
 		for i := range steps {
-			steps[i] = step{rapid.IntRange(0, 9).Draw(rt, "what"), fmt.Sprint(rapid.IntRange(0, 5).Draw(rt, "name")), fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "node"))}
+			steps[i] = step{
+				rapid.IntRange(0, 9).Draw(rt, "what"), fmt.Sprint(rapid.IntRange(0, 5).Draw(rt, "name")),
+				fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "node")),
+			}
 		}
 		buffer := rapid.IntRange(1, 5).Draw(rt, "buffer")
 		rapid.SyncTest(rt, func(rt *rapid.T) {
-			inBubble(rt, context.Background(), func(b *bench) { misbehave(rt, b, steps, buffer) })
+			inBubble(rt, context.Background(), func(b *bench) { runFaultSteps(rt, b, steps, buffer) })
 		})
 	})
 }
@@ -495,7 +500,7 @@ type step struct {
 	name, node string
 }
 
-func misbehave(rt *rapid.T, b *bench, steps []step, buffer int) {
+func runFaultSteps(rt *rapid.T, b *bench, steps []step, buffer int) {
 	v, sub := b.Subscribe(buffer)
 	have := content(v)
 	catchUp := func() {
@@ -576,7 +581,8 @@ func TestUnmatchedChangesAreNotDeliveredOrBuffered(t *testing.T) {
 			return store.Write{Key: store.Key{Family: f, Namespace: namespace, Name: name}, Value: v}
 		}
 		binding := &spec.Binding{Node: "n"}
-		put(write(store.Bindings, "mine", "a", binding), write(store.Bindings, "others", "a", binding), write(store.Pods, "mine", "a", &spec.Pod{}))
+		put(write(store.Bindings, "mine", "a", binding), write(store.Bindings, "others", "a", binding),
+			write(store.Pods, "mine", "a", &spec.Pod{}))
 		for range 10 {
 			put(write(store.Bindings, "others", "b", binding))
 		}

@@ -45,7 +45,8 @@ func TestContainerIsLookedUpByBinding(t *testing.T) {
 		want  spec.Usage
 	}{
 		{"a", 4, "main", of(2)}, {"b", 5, "main", of(1)}, {"b", 5, "side", of(3)}, {"c", 9, "main", of(4)},
-		{"a", 5, "main", spec.UnknownUsage}, {"a", 4, "side", spec.UnknownUsage}, {"d", 4, "main", spec.UnknownUsage}, {"", 0, "", spec.UnknownUsage},
+		{"a", 5, "main", spec.UnknownUsage}, {"a", 4, "side", spec.UnknownUsage},
+		{"d", 4, "main", spec.UnknownUsage}, {"", 0, "", spec.UnknownUsage},
 	} {
 		if got := r.Container(tc.uid, tc.epoch, tc.name); got != tc.want {
 			t.Errorf("%s of %s in epoch %d: %+v, want %+v", tc.name, tc.uid, tc.epoch, got, tc.want)

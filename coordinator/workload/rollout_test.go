@@ -15,8 +15,8 @@ import (
 func number(n int32) *spec.IntOrPercent  { return &spec.IntOrPercent{Value: n} }
 func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, Percent: true} }
 
-// rolled returns a world with ready pods whose template has just changed.
-func rolled(replicas int32, s spec.Strategy) *world {
+// startRollout returns a world with ready pods whose template has just changed.
+func startRollout(replicas int32, s spec.Strategy) *world {
 	w := &world{d: deployment(replicas, "a")}
 	w.d.Spec.Strategy = s
 	w.step()
@@ -63,7 +63,7 @@ func TestStrategyLimitsPodsPerStep(t *testing.T) {
 		{10, number(50), number(50), 10, 10}, // capped at the replica count
 	} {
 		t.Run(fmt.Sprint(c.replicas, c.surge, c.least), func(t *testing.T) {
-			out := rolled(c.replicas, spec.Strategy{Type: spec.RollingUpdate, MaxSurge: c.surge, MaxUnavailable: c.least}).step()
+			out := startRollout(c.replicas, spec.Strategy{Type: spec.RollingUpdate, MaxSurge: c.surge, MaxUnavailable: c.least}).step()
 			if len(out.Create) != c.created || len(out.Delete) != c.deleted {
 				t.Errorf("%d created, %d deleted; want %d, %d", len(out.Create), len(out.Delete), c.created, c.deleted)
 			}
@@ -72,7 +72,7 @@ func TestStrategyLimitsPodsPerStep(t *testing.T) {
 }
 
 func TestUnavailableOldPodsAreDeletedFirstWithinBudget(t *testing.T) {
-	w := rolled(10, spec.Strategy{MaxSurge: number(0), MaxUnavailable: number(3)})
+	w := startRollout(10, spec.Strategy{MaxSurge: number(0), MaxUnavailable: number(3)})
 	for i := range 2 {
 		w.pods[i].Ready = false
 	}
@@ -85,7 +85,7 @@ func TestUnavailableOldPodsAreDeletedFirstWithinBudget(t *testing.T) {
 	if len(gone) != 3 || gone[0] != w.pods[0].Name || gone[1] != w.pods[1].Name {
 		t.Errorf("%v deleted, want the two that are not ready and one more", gone)
 	}
-	w = rolled(10, spec.Strategy{MaxSurge: number(0), MaxUnavailable: number(3)})
+	w = startRollout(10, spec.Strategy{MaxSurge: number(0), MaxUnavailable: number(3)})
 	for i := range w.pods {
 		w.pods[i].Ready = false
 	}
@@ -125,7 +125,7 @@ func TestAPodCountsAsAvailableOnceItHasBeenReadyForLongEnough(t *testing.T) {
 }
 
 func TestRecreateMakesTheFirstNewPodWhenTheLastOldOneHasGone(t *testing.T) {
-	w := rolled(3, spec.Strategy{Type: spec.Recreate})
+	w := startRollout(3, spec.Strategy{Type: spec.Recreate})
 	if out := w.step(); len(out.Delete) != 3 || len(out.Create) != 0 {
 		t.Fatalf("%d deleted, %d created; want 3, 0", len(out.Delete), len(out.Create))
 	}
@@ -140,9 +140,10 @@ func TestRecreateMakesTheFirstNewPodWhenTheLastOldOneHasGone(t *testing.T) {
 }
 
 func TestPausedDeploymentKeepsPodsAndReplicaCount(t *testing.T) {
-	w := rolled(4, spec.Strategy{})
+	w := startRollout(4, spec.Strategy{})
 	w.d.Spec.Paused = true
-	if out := w.step(); len(out.Create)+len(out.Delete) != 0 || out.Record != nil || condition(out.Status, "Progressing").Reason != "DeploymentPaused" {
+	if out := w.step(); len(out.Create)+len(out.Delete) != 0 || out.Record != nil ||
+		condition(out.Status, "Progressing").Reason != "DeploymentPaused" {
 		t.Fatalf("%+v, want nothing but the reason", out)
 	}
 	w.pods = w.pods[1:]
@@ -175,7 +176,7 @@ func TestPausedDeploymentKeepsPodsAndReplicaCount(t *testing.T) {
 	}
 }
 
-func (w *world) numbers() map[int64]string {
+func (w *world) revisionsByNumber() map[int64]string {
 	n := map[int64]string{}
 	for _, h := range w.history {
 		n[h.Revision] = h.Template.Spec.Containers[0].Command[0] + h.ChangeCause
@@ -208,7 +209,7 @@ func TestReusedTemplateGetsNewRevisionNumber(t *testing.T) {
 		w.command(c.command)
 		w.d.Annotations = map[string]string{spec.AnnotationChangeCause: c.cause}
 		settle()
-		if diff := cmp.Diff(c.want, w.numbers()); diff != "" {
+		if diff := cmp.Diff(c.want, w.revisionsByNumber()); diff != "" {
 			t.Errorf("after %s%s:\n%s", c.command, c.cause, diff)
 		}
 		if out := w.step(); out.Record != nil || out.Forget != nil {
@@ -222,23 +223,23 @@ func TestReusedTemplateGetsNewRevisionNumber(t *testing.T) {
 
 func TestATemplateWithPodsIsNotForgotten(t *testing.T) {
 	limit := int32(0)
-	w := rolled(4, spec.Strategy{})
+	w := startRollout(4, spec.Strategy{})
 	w.d.Spec.RevisionHistoryLimit = &limit
 	w.step()
-	if w.step(); len(w.numbers()) != 2 {
-		t.Errorf("during the rollout: %v, want both", w.numbers())
+	if w.step(); len(w.revisionsByNumber()) != 2 {
+		t.Errorf("during the rollout: %v, want both", w.revisionsByNumber())
 	}
 	for range 10 {
 		w.allReady()
 		w.step()
 	}
-	if diff := cmp.Diff(map[int64]string{2: "b"}, w.numbers()); diff != "" {
+	if diff := cmp.Diff(map[int64]string{2: "b"}, w.revisionsByNumber()); diff != "" {
 		t.Errorf("after the rollout:\n%s", diff)
 	}
 }
 
 func TestTemplateWithLegacyHashKeepsItsPods(t *testing.T) {
-	w := rolled(2, spec.Strategy{})
+	w := startRollout(2, spec.Strategy{})
 	w.command("a")
 	for i := range w.pods {
 		w.pods[i].Labels[spec.LabelTemplateHash] = "another"
@@ -250,7 +251,7 @@ func TestTemplateWithLegacyHashKeepsItsPods(t *testing.T) {
 }
 
 func TestStalledRolloutIsReported(t *testing.T) {
-	w := rolled(4, spec.Strategy{})
+	w := startRollout(4, spec.Strategy{})
 	w.d.Spec.ProgressDeadline = time.Minute
 	out := w.step()
 	at := now.Add(time.Minute)
@@ -334,7 +335,8 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 			}
 			checkOrder(t, w, old, out)
 			if again := w.decide(now); len(again.Create)+len(again.Delete) != 0 || again.Record != nil || len(again.Forget) != 0 {
-				t.Fatalf("deciding again gives %d to create, %d to delete, record %v, %d to forget", len(again.Create), len(again.Delete), again.Record, len(again.Forget))
+				t.Fatalf("deciding again gives %d to create, %d to delete, record %v, %d to forget",
+					len(again.Create), len(again.Delete), again.Record, len(again.Forget))
 			}
 		}
 		w.d.Spec.Paused = false

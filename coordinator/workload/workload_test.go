@@ -90,11 +90,13 @@ func TestADeploymentKeepsItsReplicas(t *testing.T) {
 		t.Fatalf("first: %d created, %d deleted; want 3, 0", len(out.Create), len(out.Delete))
 	}
 	p := w.pods[0]
-	if p.Labels["app"] != "web" || p.Labels[spec.LabelTemplateHash] == "" || p.Owner == nil || p.Owner.UID != "d1" || !strings.HasPrefix(p.Name, "web-") {
+	if p.Labels["app"] != "web" || p.Labels[spec.LabelTemplateHash] == "" || p.Owner == nil ||
+		p.Owner.UID != "d1" || !strings.HasPrefix(p.Name, "web-") {
 		t.Errorf("pod %+v lacks name, labels or owner", p.Meta)
 	}
 	w.allReady()
-	if out := w.step(); len(out.Create)+len(out.Delete) != 0 || out.Status.Ready != 3 || out.Status.Conditions[0].Status != spec.ConditionTrue {
+	if out := w.step(); len(out.Create)+len(out.Delete) != 0 || out.Status.Ready != 3 ||
+		out.Status.Conditions[0].Status != spec.ConditionTrue {
 		t.Errorf("steady: %+v, want nothing to do and 3 ready", out)
 	}
 	w.pods = w.pods[1:]
@@ -118,7 +120,8 @@ func TestAPodThatFailsAtOnceIsNotReplacedAtOnce(t *testing.T) {
 	}{{0, 0}, {9999 * time.Millisecond, 0}, {10 * time.Second, 1}} {
 		out := w.decide(w.pods[0].CreateTime.Add(c.age))
 		if len(out.Create) != c.made || len(out.Delete) != c.made || out.Status.Ready != 0 {
-			t.Errorf("at %v: %d created, %d deleted, %d ready; want %d, %d, 0", c.age, len(out.Create), len(out.Delete), out.Status.Ready, c.made, c.made)
+			t.Errorf("at %v: %d created, %d deleted, %d ready; want %d, %d, 0",
+				c.age, len(out.Create), len(out.Delete), out.Status.Ready, c.made, c.made)
 		}
 	}
 }
@@ -238,12 +241,14 @@ func TestStatusReflectsPods(t *testing.T) {
 		t.Errorf("available since %v, want a minute later: it changed", since)
 	}
 	w.pods[0].Ready = false
-	check("one is not ready", [4]int32{4, 4, 3, 3}, spec.ConditionTrue, "3 of 4 pods are available", "NewReplicaSetAvailable", now.Add(time.Hour))
+	check("one is not ready", [4]int32{4, 4, 3, 3}, spec.ConditionTrue, "3 of 4 pods are available",
+		"NewReplicaSetAvailable", now.Add(time.Hour))
 	if got := condition(w.d.Status, "Available").TransitionTime; !got.Equal(since) {
 		t.Errorf("available since %v, want %v still", got, since)
 	}
 	w.pods[1].Ready = false
-	check("two are not ready", [4]int32{4, 4, 2, 2}, spec.ConditionFalse, "2 of 4 pods are available", "NewReplicaSetAvailable", now.Add(time.Hour))
+	check("two are not ready", [4]int32{4, 4, 2, 2}, spec.ConditionFalse, "2 of 4 pods are available",
+		"NewReplicaSetAvailable", now.Add(time.Hour))
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	check("all are of the old template", [4]int32{4, 0, 4, 4}, spec.ConditionTrue, "4 of 4 pods are available", "ReplicaSetUpdated", now)
@@ -300,9 +305,10 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 		pods := make([]Pod, rapid.IntRange(0, 8).Draw(t, "pods"))
 		for i := range pods {
 			pods[i] = Pod{
-				Pod: &spec.Pod{Meta: spec.Meta{Name: fmt.Sprint(i), CreateTime: now.Add(time.Duration(rapid.IntRange(0, 2).Draw(t, "made"))), Labels: map[string]string{
-					spec.LabelTemplateHash: rapid.SampledFrom([]string{hash, "old"}).Draw(t, "hash"),
-				}}},
+				Pod: &spec.Pod{Meta: spec.Meta{Name: fmt.Sprint(i), CreateTime: now.Add(time.Duration(rapid.IntRange(0, 2).Draw(t, "made"))),
+					Labels: map[string]string{
+						spec.LabelTemplateHash: rapid.SampledFrom([]string{hash, "old"}).Draw(t, "hash"),
+					}}},
 				Ready: rapid.Bool().Draw(t, "ready"), Bound: rapid.Bool().Draw(t, "bound"),
 				Phase: rapid.SampledFrom([]spec.Phase{spec.PhasePending, spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"),
 			}
@@ -310,7 +316,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 				pods[i].DeleteTime = now
 			}
 		}
-		said := func(pods []Pod) string {
+		summarize := func(pods []Pod) string {
 			out := Decide(Input{Deployment: d, Pods: pods, Suffix: func() string { return "x" }, Now: now})
 			var deleted []string
 			for _, p := range out.Delete {
@@ -322,7 +328,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 			slices.Sort(deleted)
 			return fmt.Sprint(len(out.Create), deleted, out.Status)
 		}
-		if a, b := said(pods), said(rapid.Permutation(pods).Draw(t, "order")); a != b {
+		if a, b := summarize(pods), summarize(rapid.Permutation(pods).Draw(t, "order")); a != b {
 			t.Fatalf("%s, in another order %s", a, b)
 		}
 	})
@@ -394,7 +400,9 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 				t.Fatalf("%d pods for %d replicas", len(w.pods), w.d.Spec.Replicas)
 			}
 			if rapid.Bool().Draw(t, "template") {
-				w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{rapid.StringMatching("[a-z]{3}").Draw(t, "command")}}}
+				w.d.Spec.Template.Spec.Containers = []spec.Container{
+					{Name: "c", Command: []string{rapid.StringMatching("[a-z]{3}").Draw(t, "command")}},
+				}
 			} else {
 				w.d.Spec.Replicas = rapid.Int32Range(0, 9).Draw(t, "replicas")
 			}
@@ -418,7 +426,8 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 	if c := held(""); c != nil {
 		t.Errorf("never deferred: %+v", c)
 	}
-	if c := held("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" || c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
+	if c := held("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" ||
+		c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
 		t.Errorf("held: %+v", c)
 	}
 	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})

@@ -93,13 +93,13 @@ func TestExternalEtcdConforms(t *testing.T) {
 	}))
 }
 
-// aged makes a server report an older version.
-type aged struct {
+// oldVersion makes a server report an older version.
+type oldVersion struct {
 	clientv3.Maintenance
 	version string
 }
 
-func (a aged) Status(ctx context.Context, endpoint string) (*clientv3.StatusResponse, error) {
+func (a oldVersion) Status(ctx context.Context, endpoint string) (*clientv3.StatusResponse, error) {
 	r, err := a.Maintenance.Status(ctx, endpoint)
 	if err == nil {
 		r.Version = a.version
@@ -110,12 +110,12 @@ func (a aged) Status(ctx context.Context, endpoint string) (*clientv3.StatusResp
 func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
 	t.Parallel()
 	s := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{})))
-	s.client.Maintenance = aged{s.client.Maintenance, "3.5.12"}
+	s.client.Maintenance = oldVersion{s.client.Maintenance, "3.5.12"}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cache := follow(ctx, t, s)
 	for range 3 {
-		waitForOthers(ctx, t, s, cache)
+		waitForForeignWrite(ctx, t, s, cache)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestConnectWarnsAboutVersionWithStaleReads(t *testing.T) {
 	server := etcdtest.Start(t, etcdtest.Config{})
 	s := connect(t, configFor(server))
 	for version, want := range map[string]string{"3.4.23": "version=3.4.23", "3.6.9": ""} {
-		s.client.Maintenance = aged{s.client.Maintenance, version}
+		s.client.Maintenance = oldVersion{s.client.Maintenance, version}
 		var log strings.Builder
 		s.log = slog.New(slog.NewTextHandler(&log, nil))
 		s.warnOfVersions(t.Context())
@@ -220,7 +220,9 @@ func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
 	db := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{QuotaBytes: minQuota})))
 	var err error
 	for i := 0; i < 200 && err == nil; i++ {
-		_, err = db.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{Data: make([]byte, 512<<10)}}}})
+		_, err = db.Commit(t.Context(), store.Txn{
+			Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{Data: make([]byte, 512<<10)}}},
+		})
 	}
 	if !errors.Is(err, store.ErrFull) || !errors.Is(db.Writable(t.Context()), store.ErrFull) {
 		t.Errorf("%v, want ErrFull", err)
@@ -249,10 +251,12 @@ func TestConfigErrorsNameTheFlag(t *testing.T) {
 		"are for endpoints with https":                              {Endpoints: []string{"http://10.0.0.1:2379"}, CA: bad},
 		"--etcd-cert and --etcd-key must be set together":           {Endpoints: []string{ok}, Cert: bad},
 		"--etcd-user and --etcd-password-file must be set together": {Endpoints: []string{ok}, User: "x"},
-		"--etcd-password-file: open":                                {Endpoints: []string{ok}, User: "x", PasswordFile: filepath.Join(dir, "none")},
-		"--etcd-ca: open":                                           {Endpoints: []string{ok}, CA: filepath.Join(dir, "none")},
-		"--etcd-ca " + bad + ": no certificate":                     {Endpoints: []string{ok}, CA: bad},
-		"--etcd-cert " + bad + ", --etcd-key " + bad + ": tls:":     {Endpoints: []string{ok}, Cert: bad, Key: bad},
+		"--etcd-password-file: open": {
+			Endpoints: []string{ok}, User: "x", PasswordFile: filepath.Join(dir, "none"),
+		},
+		"--etcd-ca: open":                                       {Endpoints: []string{ok}, CA: filepath.Join(dir, "none")},
+		"--etcd-ca " + bad + ": no certificate":                 {Endpoints: []string{ok}, CA: bad},
+		"--etcd-cert " + bad + ", --etcd-key " + bad + ": tls:": {Endpoints: []string{ok}, Cert: bad, Key: bad},
 	} {
 		if err := cfg.Check(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

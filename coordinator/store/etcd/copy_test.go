@@ -12,7 +12,9 @@ import (
 )
 
 func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
-	s, err := Open(t.Context(), Config{Dir: filepath.Join(t.TempDir(), "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)})
+	s, err := Open(t.Context(), Config{
+		Dir: filepath.Join(t.TempDir(), "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,14 +12,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// written returns the data directory of a cleanly stopped etcd with some records.
-func written(t *testing.T) string {
+// populatedDir returns the data directory of a cleanly stopped etcd with some records.
+func populatedDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	s := open(t, dir, 0)
 	for i := range 50 {
 		key := store.Key{Family: store.Config, Name: string(rune('a' + i))}
-		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key, Value: &spec.Blob{Data: bytes.Repeat([]byte("x"), 1000)}}}}); err != nil {
+		if _, err := s.Commit(t.Context(),
+			store.Txn{Then: []store.Write{{Key: key, Value: &spec.Blob{Data: bytes.Repeat([]byte("x"), 1000)}}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -52,7 +53,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			dir := written(t)
+			dir := populatedDir(t)
 			logs, err := filepath.Glob(filepath.Join(dir, "member", "wal", "*.wal"))
 			if err != nil || len(logs) == 0 {
 				t.Fatalf("logs %v, %v", logs, err)
@@ -78,7 +79,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 
 func TestAMemberWhoseLogEndsBeforeItsDatabaseIsReadySoon(t *testing.T) {
 	t.Parallel()
-	dir := written(t)
+	dir := populatedDir(t)
 	if err := os.RemoveAll(filepath.Join(dir, "member", "wal")); err != nil {
 		t.Fatal(err)
 	}

@@ -158,7 +158,9 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 	key := func(i int) store.Key { return store.Key{Family: store.Config, Name: fmt.Sprint(i)} }
 	fill := func(s *Store) (n int) {
 		for err := error(nil); !errors.Is(err, store.ErrFull); n++ {
-			if _, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key(n), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil && !errors.Is(err, store.ErrFull) {
+			if _, err = s.Commit(t.Context(),
+				store.Txn{Then: []store.Write{{Key: key(n), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil &&
+				!errors.Is(err, store.ErrFull) {
 				t.Fatal(err)
 			}
 		}
@@ -191,7 +193,8 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = open(t, dir, minQuota)
-	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key(0), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil {
+	if _, err := s.Commit(t.Context(),
+		store.Txn{Then: []store.Write{{Key: key(0), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil {
 		t.Errorf("write after a restart: %v", err)
 	}
 }
@@ -199,7 +202,8 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 	inner := open(t, t.TempDir(), 0)
 	s := NewFromClient(v3client.New(inner.server.Server), jsonCodec{}, slog.New(slog.DiscardHandler))
-	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
+	if _, err := s.Commit(t.Context(),
+		store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Reclaim(t.Context()); err == nil {
@@ -385,7 +389,11 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 func TestEncodedSizesAreBoundedBeforeAnythingIsWritten(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
 	record := func(i, size int) store.Txn {
-		return store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Bindings, Name: fmt.Sprint(i)}, Value: &spec.Binding{Node: strings.Repeat("x", size)}}}}
+		return store.Txn{
+			Then: []store.Write{
+				{Key: store.Key{Family: store.Bindings, Name: fmt.Sprint(i)}, Value: &spec.Binding{Node: strings.Repeat("x", size)}},
+			},
+		}
 	}
 	if _, err := s.Commit(t.Context(), record(0, store.MaxValueBytes)); !errors.Is(err, store.ErrTooLarge) {
 		t.Errorf("a record over the limit: %v, want ErrTooLarge", err)
@@ -409,7 +417,9 @@ func TestStartLogsNoNoise(t *testing.T) {
 	var out bytes.Buffer
 	dir := t.TempDir()
 	for range 2 { // first with a new directory, then with an existing one
-		s, err := Open(t.Context(), Config{Dir: filepath.Join(dir, "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.NewTextHandler(&out, nil))})
+		s, err := Open(t.Context(), Config{
+			Dir: filepath.Join(dir, "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.NewTextHandler(&out, nil)),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -423,7 +433,8 @@ func TestStartLogsNoNoise(t *testing.T) {
 }
 
 func TestQuotaBelowMinimumIsRejected(t *testing.T) {
-	if _, err := Open(t.Context(), Config{Dir: t.TempDir(), QuotaBytes: minQuota - 1, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)}); err == nil {
+	if _, err := Open(t.Context(),
+		Config{Dir: t.TempDir(), QuotaBytes: minQuota - 1, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Error("Open accepted a quota below the minimum")
 	}
 }
@@ -455,8 +466,8 @@ func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	return cache
 }
 
-// waitForOthers writes a key of another application and waits until the cache has reached its revision.
-func waitForOthers(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
+// waitForForeignWrite writes a key of another application and waits until the cache has reached its revision.
+func waitForForeignWrite(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
 	t.Helper()
 	if _, err := s.client.Put(ctx, "/other", "x"); err != nil {
 		t.Fatal(err)
@@ -477,7 +488,7 @@ func TestCacheWaitIgnoresForeignWrites(t *testing.T) {
 	cache := follow(ctx, t, s)
 	for range 3 {
 		before := cache.View()
-		waitForOthers(ctx, t, s, cache)
+		waitForForeignWrite(ctx, t, s, cache)
 		if cache.View() != before {
 			t.Error("a foreign write created a new view")
 		}

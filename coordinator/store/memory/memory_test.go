@@ -21,7 +21,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	s := New()
 	defer s.Close()
 	for range history + 1 {
-		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
+		if _, err := s.Commit(t.Context(),
+			store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
