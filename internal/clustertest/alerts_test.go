@@ -40,21 +40,22 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	p.await(`absent(ALERTS{alertname!="MusterProbesLate"} unless ALERTS{alertname="MusterDiskAlmostFull", node!="node-3"})`)
 
 	t.Log("a lost node, a full disk, broken workloads, failing snapshots and expiring certificates")
-	c.KillMachine("node-2")
-	p.awaitAlerts(`NodeLost node="node-2"`, `AgentDown node="node-2"`, `PodNotReady pod="database"`)
 	c.expireSoon(filepath.Join(c.dataDir("node-1"), "identity.pem"), filepath.Join(p.dir, "muster", "cert.pem"))
 	c.Process("node-1").Signal(syscall.SIGTERM)
 	c.Process("node-1").Wait(t, 15*time.Second)
 	c.StartAgent("node-1") // the agent reads its certificate only at start-up
+	p.awaitAlerts(`CertificateExpiring node="node-1"`, "ScraperCertificateExpiring")
+	c.KillMachine("node-2")
+	p.awaitAlerts(`NodeLost node="node-2"`, `AgentDown node="node-2"`, `PodNotReady pod="database"`)
 	c.runOn("node-3", "sh", "-c", `! cat /dev/zero >"$0/filler"`, c.dataDir("node-3"))
 	c.runOn("coordinator", "mount", "--bind", "-o", "ro", c.dataDir("coordinator/snapshots"), c.dataDir("coordinator/snapshots"))
 	failing := `{exec: {command: ["false"]}, periodSeconds: 1, failureThreshold: 1}`
 	c.Apply(strings.Replace(sleepers("cart", 4), alwaysReady, "readinessProbe: "+failing+"\n        livenessProbe: "+failing, 1) +
 		podOn("node-1", "importer", `command: ["false"]`) + podOn("node-3", "backup", `command: [sleep, "1000000"]`) +
 		podOn("no-such-node", "trainer", `command: ["true"]`))
-	p.awaitAlerts(`CertificateExpiring node="node-1"`, "ScraperCertificateExpiring", "SnapshotTooOld",
+	p.awaitAlerts(
 		`DiskAlmostFull node="node-3"`, `NodeDiskPressure node="node-3"`, `PodCrashLooping pod="importer"`, `PodUnschedulable pod="trainer"`,
-		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred")
+		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred", "SnapshotTooOld")
 	for command, want := range map[string]string{
 		"status": `CrashLooping, .*Ready, .*1 Unreachable, \d Unschedulable`, "get pod database": `0/1 +Unreachable`,
 		"why database": "fits on no other node: .*nodeSelector", "describe node node-2": `(?s)Member: +dead.*Requested: +cpu 500m`,
