@@ -23,7 +23,7 @@ var (
 	metricServed = regexp.MustCompile(`(?m)^# TYPE ([a-z_]+) `)
 )
 
-// scrape reads what a server of this cluster, which serves its metrics to everybody, shows.
+// scrape returns a server's metrics. The server must run with --metrics-auth=none.
 func (c *Cluster) scrape(name string) string {
 	c.t.Helper()
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // on loopback
@@ -66,7 +66,7 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	// This scrape has no client certificate. TestAlertsFireInPrometheus covers that metric.
 	served := map[string]bool{"muster_scraper_certificate_not_after_timestamp_seconds": true}
 	var missing []string
-	// The histograms of failovers come with the first one.
+	// The failover histograms appear only after the first failover.
 	defer func() {
 		if len(missing) > 0 {
 			t.Errorf("named by docs/monitoring.md and not served: %v", missing)
