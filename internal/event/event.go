@@ -16,12 +16,14 @@ import (
 	"context"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Limits of a Recorder.
@@ -121,10 +123,7 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	e.event.Message, e.event.LastTime = message, now.Round(0)
 	if !e.dirty {
 		e.dirty = true
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		wake.Notify(r.wake)
 	}
 }
 
@@ -207,11 +206,7 @@ func (r *Recorder) evictLocked() {
 	if len(r.events) < MaxEvents {
 		return
 	}
-	all := make([]*entry, 0, len(r.events))
-	for _, e := range r.events {
-		all = append(all, e)
-	}
-	slices.SortFunc(all, func(a, b *entry) int { return a.event.LastTime.Compare(b.event.LastTime) })
+	all := slices.SortedFunc(maps.Values(r.events), func(a, b *entry) int { return a.event.LastTime.Compare(b.event.LastTime) })
 	gone := map[*entry]bool{}
 	for _, e := range all[:MaxEvents/8] {
 		delete(r.events, e.key)

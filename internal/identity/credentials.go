@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // maxFile limits the size of a credentials file, in bytes.
@@ -80,12 +81,7 @@ func (c *Credentials) Save(path string) error {
 		return err
 	}
 	defer os.Remove(f.Name()) // has no effect after the rename
-	for _, b := range [][]byte{key, cert, ca} {
-		if _, err = f.Write(b); err != nil {
-			break
-		}
-	}
-	if err == nil {
+	if _, err = f.Write(slices.Concat(key, cert, ca)); err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // events receives memberlist's notifications. Its methods run under memberlist's lock and must not block.
@@ -43,28 +45,17 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 	if !slices.Contains(m.pending, n.Name) {
 		m.pending = append(m.pending, n.Name)
 	}
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	wake.Notify(m.wake)
 }
 
 // deliver passes queued changes to Deps.Changed until ctx is done.
 func (m *Membership) deliver(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-m.wake:
-		}
-		for {
-			c, ok := m.next()
-			if !ok || ctx.Err() != nil {
-				break
-			}
+	for wake.Wait(ctx, m.wake) {
+		for c, ok := m.next(); ok && ctx.Err() == nil; c, ok = m.next() {
 			m.deps.Changed(c)
 		}
 	}
+	return nil
 }
 
 func (m *Membership) next() (Change, bool) {

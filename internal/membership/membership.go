@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -30,6 +31,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -268,10 +270,7 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 // Rejoin contacts the seeds immediately and resets the backoff. Call it when the local network recovers. After a long partition,
 // both sides consider each other dead until one of them rejoins.
 func (m *Membership) Rejoin() {
-	select {
-	case m.rejoin <- struct{}{}:
-	default:
-	}
+	wake.Notify(m.rejoin)
 }
 
 // keepJoined joins the seeds at startup and whenever no seed is alive. Even after a success, it repeats the join with backoff for
@@ -339,12 +338,7 @@ func (m *Membership) State(name string) State {
 func (m *Membership) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	members := make([]Member, 0, len(m.members))
-	for _, member := range m.members {
-		members = append(members, member)
-	}
-	slices.SortFunc(members, func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
-	return members
+	return slices.SortedFunc(maps.Values(m.members), func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
 }
 
 // size returns the peak number of members. The stream limit uses the peak so that the full member list still fits after a long partition.
@@ -360,15 +354,6 @@ func (m *Membership) Member(name string) (Member, bool) {
 	defer m.mu.Unlock()
 	member, ok := m.members[name]
 	return member, ok
-}
-
-// Ping sends one ping with a timeout of 250 ms and returns the round-trip time. It returns ErrNotMember for an unknown member.
-func (m *Membership) Ping(name string) (time.Duration, error) {
-	rtt, err := m.ping(name, "")
-	if err != nil {
-		return 0, fmt.Errorf("ping %s: %w", name, err)
-	}
-	return rtt, nil
 }
 
 // ping pings a member. An empty address defaults to the one in the member list.

@@ -479,9 +479,6 @@ func TestWitnessReportsAgentAndGuardSeparately(t *testing.T) {
 				if took > 700*time.Millisecond {
 					t.Errorf("took %v, want at most 0.7s", took)
 				}
-				if got.Silent() != (row.name == "machine dead") {
-					t.Errorf("silent: %v", got.Silent())
-				}
 			})
 		})
 	}
@@ -674,17 +671,17 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 		}
 		<-time.After(5 * time.Millisecond)
 	}
-	rtt, err := ms["c"].Ping("n1")
+	rtt, err := ms["c"].ping("n1", "")
 	if err != nil {
 		t.Error(err)
 	}
-	if _, err := ms["c"].Ping("n2"); !errors.Is(err, ErrNotMember) {
+	if _, err := ms["c"].ping("n2", ""); !errors.Is(err, ErrNotMember) {
 		t.Errorf("ping of an unknown member: %v", err)
 	}
 	t.Logf("met after %v, ping %v", time.Since(start), rtt)
 	cancel()
 	wg.Wait()
-	if _, err := ms["c"].Ping("n1"); !errors.Is(err, ErrNotMember) {
+	if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
 		t.Errorf("ping after Run: %v", err)
 	}
 	if l, err := net.Listen("tcp", seeds[0]); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -171,12 +172,7 @@ func (t *transport) waitToRetry(err error) bool {
 	if t.ctx.Err() == nil {
 		t.log.Printf("[ERR] network: %v", err) // logWriter parses the prefix and limits the rate
 	}
-	select {
-	case <-t.ctx.Done():
-		return false
-	case <-time.After(listenRetry):
-		return true
-	}
+	return wake.Sleep(t.ctx, listenRetry)
 }
 
 // FinalAdvertiseAddr implements memberlist.Transport. It returns the configured address unchanged.

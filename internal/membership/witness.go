@@ -52,9 +52,6 @@ type Reachability struct {
 	Guard GuardResult
 }
 
-// Silent reports whether neither the agent nor the machine responded.
-func (s Reachability) Silent() bool { return !s.Agent && s.Guard.State == GuardSilent }
-
 // message is the wire format of the witness protocol. Exactly one of Request and Response is set.
 type message struct {
 	ID       uint64        `json:"id"`
