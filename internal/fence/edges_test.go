@@ -224,3 +224,14 @@ func TestAdoptingKeepsTheLaterDeadline(t *testing.T) {
 		t.Errorf("%v %v", at, ok)
 	}
 }
+
+func TestQuarantinedNodeStaysLastChoiceAfterItRejoins(t *testing.T) {
+	var s Sealer
+	s.Observe(100*time.Second, Record{State: Sealed, Quarantined: true, Remaining: 4 * time.Second}, 1)
+	s.Observe(110*time.Second, Record{State: Open}, 2)
+	for now, want := range map[time.Duration]bool{110 * time.Second: true, 163 * time.Second: true, 164 * time.Second: false} {
+		if got := s.LastChoice(now); got != want {
+			t.Errorf("LastChoice(%v) = %v, want %v", now, got, want)
+		}
+	}
+}

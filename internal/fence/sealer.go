@@ -12,6 +12,8 @@ type Sealer struct {
 	// reopened lists the times at which a new session cancelled a seal, oldest first.
 	reopened []time.Duration
 
+	// avoidUntil is the end of LastChoice. It is kept here because a new session clears Record.Quarantined.
+	avoidUntil time.Duration
 	// inheritWait is a bug that tests inject.
 	inheritWait bool
 }
@@ -27,6 +29,9 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	if rec.State == Sealed {
 		if s.seen = now; s.inheritWait {
 			s.seen = now - rec.Remaining
+		}
+		if rec.Quarantined {
+			s.avoidUntil = now + rec.Remaining + time.Minute
 		}
 	}
 	s.rec, s.revision = rec, revision
@@ -67,6 +72,4 @@ func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 }
 
 // LastChoice reports whether placement should avoid the node because it was recently quarantined.
-func (s *Sealer) LastChoice(now time.Duration) bool {
-	return s.rec.Quarantined && now < s.seen+s.rec.Remaining+time.Minute
-}
+func (s *Sealer) LastChoice(now time.Duration) bool { return now < s.avoidUntil }
