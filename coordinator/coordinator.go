@@ -33,7 +33,8 @@ const maxGrace = time.Hour
 
 // Heap lets the process tune its memory management for the coordinator's start-up, when the heap grows quickly.
 type Heap interface {
-	// BeginStartup is called before the store is loaded, with the size of the database file in bytes. The size is 0 for a new or external store.
+	// BeginStartup is called before the store is loaded, with the size of the database file in
+	// bytes. The size is 0 for a new or external store.
 	BeginStartup(store int64)
 	// EndStartup is called when start-up is over: one minute after the coordinator began to serve, or immediately if it has no nodes.
 	EndStartup()

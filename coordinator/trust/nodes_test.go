@@ -193,7 +193,7 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p, _ := verify(t, c.Authority, fresh, c.clock.now(), x509.ExtKeyUsageClientAuth); p != m.principal {
-		t.Errorf("it speaks for %v, want %v", p, m.principal)
+		t.Errorf("identity = %v, want %v", p, m.principal)
 	}
 	otherCA, _ := authority(t, memory.New())
 	forged, err := otherCA.signNode(m.principal, &x509.CertificateRequest{PublicKey: m.key.Public()})
@@ -210,8 +210,8 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 		"for another name":        {"n2", m.cert.Raw, signed(m.key), ErrRequest},
 		"another cluster's":       {"n1", forged, signed(m.key), ErrRequest},
 		"no certificate":          {"n1", []byte("x"), signed(m.key), ErrRequest},
-		"of a node never seen":    {"n2", other.cert.Raw, signed(other.key), ErrRevoked},
-		"no request to be signed": {"n1", m.cert.Raw, nil, ErrRequest},
+		"of an unknown node":      {"n2", other.cert.Raw, signed(other.key), ErrRevoked},
+		"invalid signing request": {"n1", m.cert.Raw, nil, ErrRequest},
 	} {
 		if _, _, err := c.Readmit(ctx, row.node, row.cert, row.csr); !errors.Is(err, row.want) {
 			t.Errorf("%s: %v, want %v", name, err, row.want)
@@ -261,6 +261,6 @@ func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 		t.Error("forgotten while the certificate is valid")
 	}
 	if c.clock.add(time.Second); kept() {
-		t.Error("kept for ever")
+		t.Error("the record is never removed")
 	}
 }

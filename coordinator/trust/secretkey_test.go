@@ -15,7 +15,7 @@ func TestSecretKeyIsCreatedOnce(t *testing.T) {
 	}
 	info, err := os.Stat(filepath.Join(dir, SecretKeyFile))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the file is %v, %v; want it for its owner alone", info, err)
+		t.Errorf("the file is %v, %v; want access for the owner only", info, err)
 	}
 	sealed, id, err := first.Seal("secrets/default/db", []byte("hunter2"))
 	if err != nil || bytes.Contains(sealed, []byte("hunter2")) {
@@ -44,23 +44,23 @@ func TestOpenRejectsWrongKeyPathOrData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := key.Open("secrets/default/other", id, sealed); err == nil {
-		t.Error("it opens at another path")
+		t.Error("decrypted at another path")
 	}
 	if _, err := other.Open("secrets/default/db", id, sealed); err == nil {
-		t.Error("it opens with another key")
+		t.Error("decrypted with another key")
 	}
 	if _, err := other.Open("secrets/default/db", other.id, sealed); err == nil {
-		t.Error("it opens with another key under the same name")
+		t.Error("decrypted with another key under the same name")
 	}
 	for i := range sealed {
 		bad := bytes.Clone(sealed)
 		bad[i] ^= 1
 		if _, err := key.Open("secrets/default/db", id, bad); err == nil {
-			t.Errorf("it opens with byte %d changed", i)
+			t.Errorf("decrypted with byte %d changed", i)
 		}
 	}
 	if _, err := key.Open("secrets/default/db", id, sealed[:5]); err == nil {
-		t.Error("a part of it opens")
+		t.Error("a truncated value was decrypted")
 	}
 }
 
@@ -72,7 +72,7 @@ func TestInvalidKeyFileIsRejectedAndKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := LoadSecretKey(dir); err == nil {
-			t.Errorf("%q is taken for a key", text)
+			t.Errorf("%q was accepted as a key", text)
 		}
 		if got, err := os.ReadFile(path); err != nil || string(got) != text {
 			t.Errorf("the file %q became %q, %v", text, got, err)

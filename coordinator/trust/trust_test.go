@@ -101,7 +101,7 @@ func TestCAIsCreatedOnce(t *testing.T) {
 	}
 	other, _ := authority(t, memory.New())
 	if other.ClusterID() == as[0].ClusterID() {
-		t.Error("two clusters of one id")
+		t.Error("two clusters have the same ID")
 	}
 }
 
@@ -149,10 +149,10 @@ func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 	for _, off := range []time.Duration{-time.Hour, 0, time.Hour} {
 		p, leaf := verify(t, a, cert, c.now().Add(off), x509.ExtKeyUsageClientAuth)
 		if p.Series = 0; p != (identity.Principal{Kind: identity.KindNode, Name: "node-1", Role: identity.RoleNode}) {
-			t.Errorf("it speaks for %v", p)
+			t.Errorf("identity = %v", p)
 		}
 		if leaf.IsCA || len(leaf.IPAddresses) != 0 || strings.Join(leaf.DNSNames, " ") != "node-1.node.muster.internal node.muster.internal" {
-			t.Errorf("it can pose as %v %v, CA %v", leaf.DNSNames, leaf.IPAddresses, leaf.IsCA)
+			t.Errorf("the certificate is also valid for %v %v, CA %v", leaf.DNSNames, leaf.IPAddresses, leaf.IsCA)
 		}
 	}
 	of, err := x509.ParseCertificate(cert)
@@ -212,7 +212,7 @@ func TestJoinErrors(t *testing.T) {
 		{"revoked", revoked.ID, secretOf(revoked), "n2", newRequest(t, ""), ErrTokenRevoked},
 		{"expired", expired.ID, secretOf(expired), "n2", newRequest(t, ""), ErrTokenExpired},
 		{"unknown", "nosuchtoken", secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
-		{"another one's secret", good.ID, secretOf(used), "n2", newRequest(t, ""), ErrTokenUnknown},
+		{"secret of another token", good.ID, secretOf(used), "n2", newRequest(t, ""), ErrTokenUnknown},
 		{"no secret", good.ID, "", "n2", newRequest(t, ""), ErrTokenUnknown},
 		{"used, wrong secret", used.ID, secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
 		{"revoked, wrong secret", revoked.ID, secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
@@ -460,7 +460,7 @@ func TestCoordinatorCertificateCoversItsHosts(t *testing.T) {
 		t.Error("reached under any address")
 	}
 	if p := c.Principal(); p.Kind != identity.KindCoordinator || p.Name != "c1" {
-		t.Errorf("it speaks for %v", p)
+		t.Errorf("identity = %v", p)
 	}
 	if _, err := a.IssueCoordinator("C 1", nil); !errors.Is(err, ErrRequest) {
 		t.Errorf("a bad name: %v", err)
