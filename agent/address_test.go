@@ -20,7 +20,7 @@ func TestNodeAddressFollowsMachineAddress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := shouldFollow(netip.MustParseAddr(tc.now), netip.MustParseAddr(tc.local), tc.connected); got != tc.want {
-				t.Errorf("follows %v, want %v", got, tc.want)
+				t.Errorf("shouldFollow = %v, want %v", got, tc.want)
 			}
 		})
 	}

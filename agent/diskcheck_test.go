@@ -70,7 +70,7 @@ func TestDiskCheckDetectsMissingDirectoryAndRecovery(t *testing.T) {
 	defer lock.Close()
 	r.check()
 	if r.Problem() != "" {
-		t.Errorf("with the directory again: %q", r.Problem())
+		t.Errorf("after the directory was restored: %q", r.Problem())
 	}
 	<-r.changed
 	if left, err := filepath.Glob(filepath.Join(dir, ".room-*")); err != nil || len(left) > 0 {

@@ -20,8 +20,8 @@ func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {
 		hostNetwork bool
 		want        string
 	}{
-		"its own network":              {&hostgw.Network{}, false, "nameserver 192.0.2.1\noptions edns0\n"},
-		"the node's network":           {&hostgw.Network{}, true, "nameserver 127.0.0.53\noptions edns0\n"},
+		"pod network":                  {&hostgw.Network{}, false, "nameserver 192.0.2.1\noptions edns0\n"},
+		"hostNetwork":                  {&hostgw.Network{}, true, "nameserver 127.0.0.53\noptions edns0\n"},
 		"a node without a pod network": {nil, false, "nameserver 127.0.0.53\noptions edns0\n"},
 	} {
 		p := &spec.Pod{Spec: spec.PodSpec{HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}}}}

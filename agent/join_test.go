@@ -167,11 +167,11 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 		t.Fatalf("%v", err)
 	}
 	if len(c.asked) != 2 || !sameKey(t, c.asked[0], c.asked[1]) {
-		t.Errorf("%d requests, want two with one key: another one would use the token again", len(c.asked))
+		t.Errorf("%d requests, want two with the same key, since a new key would use the token again", len(c.asked))
 	}
 	c.refuse = []error{refusal(codes.Unauthenticated, "TOKEN_USED")}
 	if _, err := openCertificate(t.Context(), c.config(), t.TempDir()); err == nil {
-		t.Error("an agent goes on with a token that is used up")
+		t.Error("the agent keeps retrying with an exhausted token")
 	}
 }
 
@@ -207,14 +207,14 @@ func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 		byKey   bool
 		byToken bool
 	}{
-		"valid":                       {time.Hour, nil, true, false, false},
-		"no coordinator answered":     {time.Hour, refusal(codes.Unavailable, "STOPPING"), true, false, false},
-		"ended":                       {-time.Hour, nil, true, true, false},
-		"ended, no token":             {-time.Hour, nil, false, true, false},
-		"deleted":                     {time.Hour, refusal(codes.PermissionDenied, reason.Revoked), true, false, true},
-		"ended and deleted":           {-time.Hour, refusal(codes.PermissionDenied, reason.Revoked), true, false, true},
-		"deleted and ended while off": {-time.Hour, nil, true, true, true},
-		"deleted, no token to join":   {time.Hour, refusal(codes.PermissionDenied, reason.Revoked), false, false, false},
+		"valid":                             {time.Hour, nil, true, false, false},
+		"no coordinator answered":           {time.Hour, refusal(codes.Unavailable, "STOPPING"), true, false, false},
+		"expired":                           {-time.Hour, nil, true, true, false},
+		"expired, no token":                 {-time.Hour, nil, false, true, false},
+		"deleted":                           {time.Hour, refusal(codes.PermissionDenied, reason.Revoked), true, false, true},
+		"expired and deleted":               {-time.Hour, refusal(codes.PermissionDenied, reason.Revoked), true, false, true},
+		"deleted and expired while offline": {-time.Hour, nil, true, true, true},
+		"deleted, no token to join":         {time.Hour, refusal(codes.PermissionDenied, reason.Revoked), false, false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -248,10 +248,10 @@ func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 			byKey := slices.ContainsFunc(c.asked, func(r *agentv1.JoinRequest) bool { return bytes.Equal(r.GetCertificate(), old.Certificate.Raw) })
 			byToken := slices.ContainsFunc(c.asked, func(r *agentv1.JoinRequest) bool { return r.GetTokenId() == "abc" })
 			if byKey != row.byKey || byToken != row.byToken || len(c.asked) > 2 || cert.creds.Key.Equal(key) == byToken {
-				t.Errorf("by its key %v, by the token %v, %d requests", byKey, byToken, len(c.asked))
+				t.Errorf("used the key %v, used the token %v, %d requests", byKey, byToken, len(c.asked))
 			}
 			if saved, err := identity.Load(cert.path); err != nil || !bytes.Equal(saved.Certificate.Raw, cert.holder.Get().Certificate[0]) {
-				t.Errorf("saved is another certificate than the one in use: %v", err)
+				t.Errorf("the saved certificate differs from the one in use: %v", err)
 			}
 		})
 	}
@@ -283,7 +283,7 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		hello := make([]byte, 512)
 		n, err := server.Read(hello)
 		if got := identity.FindAgentName(hello[:n]); err != nil || got != identity.AgentTLS(nil, holder).ServerName {
-			t.Errorf("certificate %d: asks for %q, %v", i, got, err)
+			t.Errorf("certificate %d: requested server name %q, %v", i, got, err)
 		}
 		conn.Close()
 		server.Close()

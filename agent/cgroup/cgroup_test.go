@@ -66,7 +66,7 @@ func newTree(t *testing.T, offered string) tree {
 	tr := tree{t, filepath.Join(dir, "sys fs"), Config{DataDir: dataDir, Mountinfo: filepath.Join(dir, "mountinfo")}}
 	tr.file(dir, "mountinfo", "23 1 0:1 / / rw - ext4 /dev/x rw\nnonsense\n"+
 		fmt.Sprintf("41 31 0:38 / %s rw,relatime shared:7 - cgroup2 cgroup2 rw\n", strings.ReplaceAll(tr.mount, " ", `\040`)))
-	tr.plant("", offered)
+	tr.createGroup("", offered)
 	return tr
 }
 
@@ -77,8 +77,8 @@ func (tr tree) file(dir, name, text string) {
 	}
 }
 
-// plant creates a group's directory with the files that the kernel would provide.
-func (tr tree) plant(path, offered string) string {
+// createGroup creates a group's directory with the files that the kernel would provide.
+func (tr tree) createGroup(path, offered string) string {
 	tr.t.Helper()
 	dir := filepath.Join(tr.mount, path)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -111,10 +111,10 @@ const root = DefaultParent + "/8984b5214e72de0e"
 func (tr tree) pod() (m *Manager, pod, container Group) {
 	tr.t.Helper()
 	const offered = "cpuset cpu io memory hugetlb pids"
-	tr.plant("/muster", offered)
-	tr.plant(root, offered)
-	tr.plant(root+"/u1-7", offered)
-	tr.plant(root+"/u1-7/main", offered)
+	tr.createGroup("/muster", offered)
+	tr.createGroup(root, offered)
+	tr.createGroup(root+"/u1-7", offered)
+	tr.createGroup(root+"/u1-7/main", offered)
 	m, err := New(tr.cfg)
 	if err != nil {
 		tr.t.Fatal(err)
@@ -143,11 +143,11 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 	}
 	for _, dir := range []string{tr.mount, filepath.Dir(filepath.Dir(pod.Unified)), filepath.Dir(pod.Unified), pod.Unified} {
 		if got := tr.text(dir, "cgroup.subtree_control"); !slices.Contains([]string{"+cpu", "+memory", "+pids"}, got) {
-			t.Errorf("%s gives %q to groups below", dir, got)
+			t.Errorf("%s enables %q for its children", dir, got)
 		}
 	}
 	if got := tr.text(container.Unified, "cgroup.subtree_control"); got != "" {
-		t.Errorf("a container's group gives %q to groups below, so it could hold no process", got)
+		t.Errorf("a container's cgroup enables %q for its children, so no process can join it", got)
 	}
 	files := func() map[string]string {
 		got := map[string]string{}
@@ -168,7 +168,7 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 		t.Errorf("without limits -want +got:\n%s", diff)
 	}
 	if err := container.Limit(Limits{MilliCPU: 500}); err != nil || tr.text(container.Unified, "cpu.weight") != "20" {
-		t.Errorf("a limit without a request weighs %s, %v; want the limit's 20", tr.text(container.Unified, "cpu.weight"), err)
+		t.Errorf("a limit without a request has weight %s, %v; want 20", tr.text(container.Unified, "cpu.weight"), err)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestMalformedUsageFileIsAnError(t *testing.T) {
 func TestErrorNamesMissingController(t *testing.T) {
 	tr := newTree(t, "hugetlb pids")
 	for _, path := range []string{"/muster", root, root + "/u1-7"} {
-		tr.plant(path, "")
+		tr.createGroup(path, "")
 	}
 	m, err := New(tr.cfg)
 	if err != nil {
@@ -280,7 +280,7 @@ func TestDataDirectoriesHaveDistinctRoots(t *testing.T) {
 		seen[own] = dir
 		tr.cfg.DataDir = dir + "/"
 		if again, err := New(tr.cfg); err != nil || again.root.Unified != m.root.Unified {
-			t.Errorf("%s/ has another root than %s, %v", dir, dir, err)
+			t.Errorf("%s/ and %s have different roots, %v", dir, dir, err)
 		}
 	}
 }
@@ -294,7 +294,7 @@ func TestInvalidNamesAreRejected(t *testing.T) {
 	}
 	for _, cfg := range []Config{{DataDir: "rel"}, {}, {DataDir: "/d", Parent: "rel"}, {DataDir: "/d", Parent: "/a/../.."}, {DataDir: "/d", Parent: "/"}} {
 		if _, err := New(cfg); err == nil {
-			t.Errorf("%+v was taken", cfg)
+			t.Errorf("%+v was accepted", cfg)
 		}
 	}
 }

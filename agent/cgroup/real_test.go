@@ -12,21 +12,21 @@ import (
 	"time"
 )
 
-// real returns a manager for this machine's cgroups. Its root is removed when the test ends.
-func real(t *testing.T) *Manager {
+// realManager returns a manager for this machine's cgroups. Its root is removed when the test ends.
+func realManager(t *testing.T) *Manager {
 	t.Helper()
 	return manager(t, "")
 }
 
-// real1 is like real, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
-func real1(t *testing.T) *Manager {
+// realManagerV1 is like real, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
+func realManagerV1(t *testing.T) *Manager {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(text), " - cgroup ") {
-		t.Skip("a machine with version 2 alone")
+		t.Skip("this machine has only cgroup v2")
 	}
 	var kept strings.Builder
 	for line := range strings.Lines(string(text)) {
@@ -70,8 +70,8 @@ func manager(t *testing.T, mountinfo string) *Manager {
 	return m
 }
 
-// makeBoth creates the groups of a pod and of one container.
-func makeBoth(t *testing.T, m *Manager, limits Limits) (pod, container Group) {
+// makePodAndContainer creates the groups of a pod and of one container.
+func makePodAndContainer(t *testing.T, m *Manager, limits Limits) (pod, container Group) {
 	t.Helper()
 	pod, err := m.MakePod(PodName("uid", 7), Limits{})
 	if err != nil {
@@ -119,8 +119,8 @@ func until(t *testing.T, what string, ok func() bool) {
 }
 
 func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
-	m := real(t)
-	_, container := makeBoth(t, m, Limits{})
+	m := realManager(t)
+	_, container := makePodAndContainer(t, m, Limits{})
 	cmd, output := start(t, container, "cat /proc/self/cgroup")
 	text, err := io.ReadAll(output)
 	if err := errors.Join(err, cmd.Wait()); err != nil {
@@ -134,12 +134,12 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 		t.Errorf("it is in the container's group of %d hierarchies, want %d:\n%s", got, want, text)
 	}
 	if cpu, _, err := m.Pod("uid-7").Usage(); err != nil || cpu <= 0 {
-		t.Errorf("the pod's usage is %+v, %v; want its container's CPU in it", cpu, err)
+		t.Errorf("the pod's usage is %+v, %v; want it to include the container's CPU time", cpu, err)
 	}
 }
 
 func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
-	_, container := makeBoth(t, real(t), Limits{MemoryBytes: 32 << 20})
+	_, container := makePodAndContainer(t, realManager(t), Limits{MemoryBytes: 32 << 20})
 	// tail buffers the endless line until it is killed. Use only one process, because a second could be OOM-killed too.
 	cmd, _ := start(t, container, "exec tail /dev/zero")
 	timer := time.AfterFunc(10*time.Second, func() { container.Kill(time.Second) })
@@ -151,7 +151,7 @@ func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
 }
 
 func TestTheWorkingSetLeavesOutTheFileCache(t *testing.T) {
-	_, container := makeBoth(t, real(t), Limits{MemoryBytes: 128 << 20})
+	_, container := makePodAndContainer(t, realManager(t), Limits{MemoryBytes: 128 << 20})
 	path := filepath.Join(t.TempDir(), "file")
 	cmd, output := start(t, container, fmt.Sprintf("head -c 40000000 /dev/zero > %s; sync %[1]s; echo; exec sleep 60", path))
 	io.ReadFull(output, make([]byte, 1))
@@ -163,7 +163,7 @@ func TestTheWorkingSetLeavesOutTheFileCache(t *testing.T) {
 }
 
 func TestAQuotaThrottles(t *testing.T) {
-	_, container := makeBoth(t, real(t), Limits{MilliCPU: 100})
+	_, container := makePodAndContainer(t, realManager(t), Limits{MilliCPU: 100})
 	begin := time.Now()
 	start(t, container, "while :; do :; done")
 	until(t, "six throttled periods", func() bool {
@@ -183,7 +183,7 @@ func TestAQuotaThrottles(t *testing.T) {
 }
 
 func TestPIDLimitFailsFork(t *testing.T) {
-	_, container := makeBoth(t, real(t), Limits{PIDs: 4})
+	_, container := makePodAndContainer(t, realManager(t), Limits{PIDs: 4})
 	_, output := start(t, container, "exec 2>&1; for i in 1 2 3 4 5 6; do sleep 60 > /dev/null 2>&1 & done")
 	text, err := io.ReadAll(output)
 	if err != nil || !strings.Contains(strings.ToLower(string(text)), "fork") {
@@ -195,13 +195,13 @@ func TestPIDLimitFailsFork(t *testing.T) {
 }
 
 func TestKillReachesDaemons(t *testing.T) {
-	for _, how := range []string{"all", "without version 2", "without a freezer", "the frozen"} {
+	for _, how := range []string{"all", "without version 2", "without a freezer", "frozen processes"} {
 		t.Run(how, func(t *testing.T) {
-			of := real
+			of := realManager
 			if how == "without a freezer" || how == "without version 2" {
-				of = real1
+				of = realManagerV1
 			}
-			pod, container := makeBoth(t, of(t), Limits{})
+			pod, container := makePodAndContainer(t, of(t), Limits{})
 			if how == "without a freezer" {
 				delete(pod.Dirs, Freezer)
 			}
@@ -211,7 +211,7 @@ func TestKillReachesDaemons(t *testing.T) {
 				pids, err := pod.Processes()
 				return err == nil && len(pids) >= 12
 			})
-			if how == "the frozen" {
+			if how == "frozen processes" {
 				pod.freeze(time.Now().Add(time.Second))
 			}
 			begin := time.Now()
@@ -230,13 +230,13 @@ func TestKillReachesDaemons(t *testing.T) {
 func TestKillStopsForkingProcesses(t *testing.T) {
 	for _, unified := range []bool{true, false} {
 		t.Run(fmt.Sprintf("version 2 %v", unified), func(t *testing.T) {
-			of := real
+			of := realManager
 			if !unified {
-				of = real1
+				of = realManagerV1
 			}
-			pod, container := makeBoth(t, of(t), Limits{PIDs: 100})
+			pod, container := makePodAndContainer(t, of(t), Limits{PIDs: 100})
 			cmd, _ := start(t, container, `for i in $(seq 20); do (while :; do sleep 0.001; done) & done; wait`)
-			until(t, "it has forked", func() bool {
+			until(t, "the process has forked", func() bool {
 				pids, err := pod.Processes()
 				return err == nil && len(pids) > 20
 			})
@@ -251,8 +251,8 @@ func TestKillStopsForkingProcesses(t *testing.T) {
 }
 
 func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
-	m := real(t)
-	pod, container := makeBoth(t, m, Limits{})
+	m := realManager(t)
+	pod, container := makePodAndContainer(t, m, Limits{})
 	cmd, _ := start(t, container, "exec sleep 600")
 	begin := time.Now()
 	if err := pod.Remove(100 * time.Millisecond); !errors.Is(err, ErrBusy) || time.Since(begin) > 5*time.Second {
@@ -278,9 +278,9 @@ func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
 }
 
 func TestSweepRemovesOnlyUnwantedGroups(t *testing.T) {
-	m := real(t)
-	other := real(t)
-	kept, _ := makeBoth(t, m, Limits{})
+	m := realManager(t)
+	other := realManager(t)
+	kept, _ := makePodAndContainer(t, m, Limits{})
 	if _, err := other.MakePod("theirs-1", Limits{}); err != nil {
 		t.Fatal(err)
 	}
@@ -304,19 +304,19 @@ func TestSweepRemovesOnlyUnwantedGroups(t *testing.T) {
 	}
 	cmd.Wait()
 	if names, err := m.List(); err != nil || strings.Join(names, " ") != "uid-7" {
-		t.Errorf("left are %v, %v; want uid-7", names, err)
+		t.Errorf("remaining pods: %v, %v; want uid-7", names, err)
 	}
 	if names, err := other.List(); err != nil || strings.Join(names, " ") != "theirs-1" {
 		t.Errorf("another agent has %v, %v; want theirs-1", names, err)
 	}
 	m.Close()
 	if _, err := os.Stat(kept.uniqueDirs()[0]); err != nil {
-		t.Errorf("close took a pod's group: %v", err)
+		t.Errorf("Close removed a pod's cgroup: %v", err)
 	}
 }
 
 func TestMakePodIsIdempotentAndLimitsCanChange(t *testing.T) {
-	m := real(t)
+	m := realManager(t)
 	for range 2 {
 		pod, err := m.MakePod("uid-7", Limits{MilliCPU: 5, MemoryBytes: 64 << 20})
 		if err != nil {

@@ -95,7 +95,7 @@ func TestServiceNamesResolveToReadyPods(t *testing.T) {
 			t.Errorf("%s\n got %s\nwant %s", question, got, want)
 		}
 		if soa := len(reply.Ns) == 1; soa != (len(reply.Answer) == 0) {
-			t.Errorf("%s: with SOA is %v, with %d answers", question, soa, len(reply.Answer))
+			t.Errorf("%s: has SOA %v, with %d answers", question, soa, len(reply.Answer))
 		}
 	}
 }
@@ -105,7 +105,7 @@ func TestServfailBeforeFirstUpdate(t *testing.T) {
 	reply := new(dns.Msg)
 	names.answer(dns.Question{Name: "web.shop.svc.cluster.local.", Qtype: dns.TypeA}, reply, noShuffle)
 	if reply.Rcode != dns.RcodeServerFailure {
-		t.Errorf("answered %s before anything was said", dns.RcodeToString[reply.Rcode])
+		t.Errorf("answered %s before the first update", dns.RcodeToString[reply.Rcode])
 	}
 }
 
@@ -193,7 +193,7 @@ func serve(t *testing.T, cfg Config, change func(*Server)) (*Server, string) {
 	s.Listen(Address{IP: netip.MustParseAddr("127.77.250.53"), AnyPort: true})
 	<-s.Tried()
 	if !s.Bound().IsValid() {
-		t.Fatal("it listens nowhere")
+		t.Fatal("the server is not listening")
 	}
 	return s, s.Bound().String()
 }
@@ -247,7 +247,7 @@ func TestResponsesAreTruncatedOnlyOverUDP(t *testing.T) {
 		t.Errorf("over UDP: truncated is %v, %d bytes, %d answers", m.Truncated, size(m), len(m.Answer))
 	}
 	if m := ask(t, "udp", at, name, dns.TypeA, func(m *dns.Msg) { m.SetEdns0(4096, false) }); size(m) > maxUDP || len(m.Answer) < 50 {
-		t.Errorf("over UDP with room: %d bytes, %d answers", size(m), len(m.Answer))
+		t.Errorf("over UDP with a larger buffer: %d bytes, %d answers", size(m), len(m.Answer))
 	}
 	if m := ask(t, "tcp", at, name, dns.TypeA, nil); m.Truncated || len(m.Answer) != 250 {
 		t.Errorf("over TCP: truncated is %v, %d answers", m.Truncated, len(m.Answer))
@@ -278,7 +278,7 @@ func TestRunStopsIfCancelledDuringStartup(t *testing.T) {
 						return err
 					}
 				case <-time.After(20 * time.Second):
-					return errors.New("it still runs, 20 s after it was stopped")
+					return errors.New("the server is still running 20 s after it was stopped")
 				}
 			}
 			return nil
@@ -312,7 +312,7 @@ func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, s
 			t.Error(err)
 		}
 	case <-time.After(20 * time.Second):
-		t.Error("it still runs, 20 s after it was stopped")
+		t.Error("the server is still running 20 s after it was stopped")
 	}
 }
 
@@ -455,7 +455,7 @@ func TestListenChangesAddress(t *testing.T) {
 	s.Listen(Address{IP: netip.MustParseAddr("127.77.251.53"), AnyPort: true})
 	for end := time.Now().Add(10 * time.Second); s.Bound().Addr().String() != "127.77.251.53"; {
 		if time.Now().After(end) {
-			t.Fatalf("it still answers at %s, not at another address than %s", s.Bound(), first)
+			t.Fatalf("the server listens on %s, want it to have left %s", s.Bound(), first)
 		}
 		<-time.After(time.Millisecond)
 	}
@@ -466,12 +466,12 @@ func TestListenChangesAddress(t *testing.T) {
 	_ = at
 	for end := time.Now().Add(10 * time.Second); other.Bound().Addr() != s.Bound().Addr(); {
 		if time.Now().After(end) {
-			t.Fatalf("the second answers at %s", other.Bound())
+			t.Fatalf("the second server listens on %s", other.Bound())
 		}
 		<-time.After(time.Millisecond)
 	}
 	if other.Bound().Port() == s.Bound().Port() {
-		t.Errorf("both answer at %s", s.Bound())
+		t.Errorf("both servers listen on %s", s.Bound())
 	}
 }
 
@@ -519,7 +519,7 @@ func TestUpstreamsAreTriedInOrder(t *testing.T) {
 		t.Fatalf("%v, %v", m, err)
 	}
 	if want := []string{"udp 192.0.2.10:53", "udp 192.0.2.11:53", "udp 192.0.2.12:53", "tcp 192.0.2.12:53"}; !slices.Equal(*asked, want) {
-		t.Errorf("asked %v, want %v", *asked, want)
+		t.Errorf("queried %v, want %v", *asked, want)
 	}
 }
 
@@ -540,7 +540,7 @@ func TestResolvConfIsReloadedAfterReadError(t *testing.T) {
 	look("with the same file again", 1, os.Rename(away, f.path))
 	later := now.Add(time.Hour)
 	look("with a file that cannot be read", 0, os.Rename(f.path, away), os.Mkdir(f.path, 0o700), os.Chtimes(f.path, later, later))
-	look("with one of the same time that can", 1, os.Remove(f.path), os.Rename(away, f.path), os.Chtimes(f.path, later, later))
+	look("with a readable file of the same modification time", 1, os.Remove(f.path), os.Rename(away, f.path), os.Chtimes(f.path, later, later))
 }
 
 func TestCacheHonorsTTL(t *testing.T) {
@@ -554,15 +554,15 @@ func TestCacheHonorsTTL(t *testing.T) {
 		return m.Answer[0].Header().Ttl
 	}
 	if got := q(); got != 60 {
-		t.Errorf("the first may be kept for %d s", got)
+		t.Errorf("the first response has a TTL of %d s", got)
 	}
 	*now = now.Add(50 * time.Second)
 	if got := q(); got != 10 || len(*asked) != 1 {
-		t.Errorf("after 50 s it may be kept for %d s, asked %d times", got, len(*asked))
+		t.Errorf("after 50 s: TTL %d s, %d upstream queries", got, len(*asked))
 	}
 	*now = now.Add(11 * time.Second)
 	if got := q(); got != 60 || len(*asked) != 2 {
-		t.Errorf("when it is over it may be kept for %d s, asked %d times", got, len(*asked))
+		t.Errorf("after expiry: TTL %d s, %d upstream queries", got, len(*asked))
 	}
 }
 
@@ -581,7 +581,7 @@ func TestCachesNXDOMAINButNotFailures(t *testing.T) {
 	})
 	q := new(dns.Msg).SetQuestion("gone.org.", dns.TypeA)
 	if _, err := f.query(t.Context(), q); err == nil {
-		t.Error("a refusal is an answer")
+		t.Error("a refusal was accepted as an answer")
 	}
 	fails = false
 	for range 3 {
@@ -594,7 +594,7 @@ func TestCachesNXDOMAINButNotFailures(t *testing.T) {
 		t.Error(err)
 	}
 	if len(*asked) != 3 {
-		t.Errorf("asked %d times, want once for the failure and twice for what is not there", len(*asked))
+		t.Errorf("%d upstream queries, want one for the failure and two for the missing name", len(*asked))
 	}
 }
 
@@ -606,7 +606,7 @@ func TestTheCacheIsBounded(t *testing.T) {
 		}
 	}
 	if n := f.cache.Len(); n != maxCache {
-		t.Errorf("%d answers are kept, want %d", n, maxCache)
+		t.Errorf("%d answers are cached, want %d", n, maxCache)
 	}
 }
 
@@ -618,12 +618,12 @@ func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
 		server string
 		want   string
 	}{
-		"the default":                           {spec.PodSpec{}, "10.77.1.1", cluster},
-		"the default, names not answered":       {spec.PodSpec{}, "", ""},
-		"the node's network":                    {spec.PodSpec{HostNetwork: true}, "10.77.1.1", ""},
-		"the node's network, the cluster first": {spec.PodSpec{HostNetwork: true, DNSPolicy: spec.DNSClusterFirstWithHostNet}, "10.77.1.1", cluster},
-		"as the node":                           {spec.PodSpec{DNSPolicy: spec.DNSDefault}, "10.77.1.1", ""},
-		"as the node and more": {
+		"the default":                              {spec.PodSpec{}, "10.77.1.1", cluster},
+		"the default without a DNS server":         {spec.PodSpec{}, "", ""},
+		"hostNetwork":                              {spec.PodSpec{HostNetwork: true}, "10.77.1.1", ""},
+		"hostNetwork with ClusterFirstWithHostNet": {spec.PodSpec{HostNetwork: true, DNSPolicy: spec.DNSClusterFirstWithHostNet}, "10.77.1.1", cluster},
+		"policy Default":                           {spec.PodSpec{DNSPolicy: spec.DNSDefault}, "10.77.1.1", ""},
+		"policy Default with dnsConfig": {
 			spec.PodSpec{DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Nameservers: []string{"192.0.2.9"}}}, "10.77.1.1",
 			"nameserver 192.0.2.1\nnameserver 192.0.2.9\nsearch example.org\n",
 		},
@@ -631,7 +631,7 @@ func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
 			spec.PodSpec{DNSPolicy: spec.DNSNone, DNS: &spec.DNSConfig{Nameservers: []string{"192.0.2.9"}, Searches: []string{"a.b"}, Options: []spec.DNSOption{{Name: "edns0"}}}},
 			"10.77.1.1", "nameserver 192.0.2.9\nsearch a.b\noptions edns0\n",
 		},
-		"the cluster, with more": {
+		"ClusterFirst with dnsConfig": {
 			spec.PodSpec{DNS: &spec.DNSConfig{Nameservers: []string{"10.77.1.1", "192.0.2.9"}, Searches: []string{"a.b", "cluster.local"}, Options: []spec.DNSOption{{Name: "ndots", Value: "2"}, {Name: "edns0"}}}},
 			"10.77.1.1",
 			"nameserver 10.77.1.1\nnameserver 192.0.2.9\nsearch shop.svc.cluster.local svc.cluster.local cluster.local example.org a.b\noptions ndots:2 edns0\n",

@@ -23,13 +23,13 @@ func TestNodeResolvPrefersReachableResolvers(t *testing.T) {
 		own   bool
 		want  string
 	}{
-		"the node's network":                        {[]string{stub, real}, false, stubText},
-		"its own network, resolver on loopback":     {[]string{stub, real}, true, realText},
-		"its own network, only a loopback resolver": {[]string{stub, none}, true, stubText},
-		"its own network, resolver elsewhere":       {[]string{real, stub}, true, realText},
-		"no such file":                              {[]string{none, none}, true, ""},
-		"a file too large":                          {[]string{huge, none}, false, ""},
-		"its own network, only the second there":    {[]string{none, real}, true, realText},
+		"hostNetwork":                              {[]string{stub, real}, false, stubText},
+		"pod network, resolver on loopback":        {[]string{stub, real}, true, realText},
+		"pod network, only a loopback resolver":    {[]string{stub, none}, true, stubText},
+		"pod network, resolver elsewhere":          {[]string{real, stub}, true, realText},
+		"no such file":                             {[]string{none, none}, true, ""},
+		"a file too large":                         {[]string{huge, none}, false, ""},
+		"pod network, only the second file exists": {[]string{none, real}, true, realText},
 	} {
 		if got := nodeResolv(c.files, c.own); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

@@ -101,18 +101,18 @@ func TestEnsureReusesRunningGuard(t *testing.T) {
 		t.Errorf("got %+v and %+v, want one guard", a.Info(), b.Info())
 	}
 	if !a.Page().Same(b.Page()) {
-		t.Error("two pages")
+		t.Error("the clients have different fence pages")
 	}
 	b.Page().SetDeadline(5, 1234)
 	if got := a.Page().Deadline(5, 77); got != 1234 {
-		t.Errorf("deadline %d, want what the other wrote", got)
+		t.Errorf("deadline %d, want the value that the other client wrote", got)
 	}
 	if got := a.Page().Deadline(5, 78); got != 0 {
 		t.Errorf("deadline of another epoch: %d, want 0", got)
 	}
 	sid, err := syscall.Getpgid(a.Info().PID)
 	if err != nil || sid != a.Info().PID {
-		t.Errorf("process group %d, %v; want its own", sid, err)
+		t.Errorf("process group %d, %v; want a separate group", sid, err)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 	if err := agent.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the agent's stop", func() bool { return reqCtx().Agent == fence.AgentStopped })
+	until(t, "the agent to be suspended", func() bool { return reqCtx().Agent == fence.AgentStopped })
 	agent.Process.Kill()
 	agent.Wait()
 	sup.Process.Kill()
@@ -191,7 +191,7 @@ func register(t *testing.T, dir string, proc *exec.Cmd) {
 		t.Fatal(err)
 	}
 	if got := roundTrip(t, dir, "agent "+strconv.Itoa(st.PID)+" "+strconv.FormatUint(st.StartTime, 10)+" 0 127.0.0.1:0"); !strings.HasPrefix(got, "ok ") {
-		t.Fatalf("guard says %q", got)
+		t.Fatalf("the guard replied %q", got)
 	}
 }
 
@@ -300,13 +300,13 @@ func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 			t.Fatal(err)
 		}
 	case <-time.After(30 * time.Second):
-		t.Fatal("no other guard")
+		t.Fatal("the guard was not replaced")
 	}
 	if after := identity(t, dir); after == before || !after.Alive() {
 		t.Errorf("got %+v after %+v", after, before)
 	}
 	if !c.Page().Same(page) || c.Page() != page {
-		t.Error("another page, although a supervisor held the old one")
+		t.Error("the fence page was replaced although a supervisor had it open")
 	}
 	if _, err := query(c.Info().Addr); err != nil {
 		t.Error(err)
@@ -342,7 +342,7 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 			t.Errorf("%v, %+v after %+v", err, after, before)
 		}
 	case <-time.After(30 * time.Second):
-		t.Fatal("the old guard stays")
+		t.Fatal("the old guard is still running")
 	}
 }
 
@@ -373,7 +373,7 @@ func suspend(t *testing.T, pid int) {
 	}
 	for end := time.Now().Add(10 * time.Second); running(); {
 		if time.Now().After(end) {
-			t.Fatal("it does not stop")
+			t.Fatal("the process was not suspended")
 		}
 		<-time.After(time.Millisecond)
 	}
@@ -388,7 +388,7 @@ func TestStuckGuardIsReplaced(t *testing.T) {
 	c := ensure(t, dir)
 	if c.Info().PID == stuck.PID || stuck.Alive() {
 		stat, err := supervisor.ReadStat(stuck.PID)
-		t.Errorf("the stuck guard is still there, or the guard: %d (%+v, %v), now %+v", stuck.PID, stat, err, c.Info())
+		t.Errorf("the stuck guard was not killed and replaced: %d (%+v, %v), now %+v", stuck.PID, stat, err, c.Info())
 	}
 }
 
@@ -454,7 +454,7 @@ func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 	ensure(t, dir, listen("127.0.0.1"))
 	ensure(t, dir, listen(""))
 	if _, err := query(net.JoinHostPort("127.0.0.2", port)); err != nil {
-		t.Errorf("on one address it stayed where it was, asked for all: %v", err)
+		t.Errorf("the guard did not switch from one address to all addresses: %v", err)
 	}
 	ensure(t, dir, listen("127.0.0.1"))
 	other, err := net.Listen("tcp", net.JoinHostPort("127.0.0.2", port))
@@ -468,7 +468,7 @@ func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 		t.Errorf("with a conflicting listener: %v", err)
 	}
 	if _, err := query(net.JoinHostPort("127.0.0.1", port)); err != nil {
-		t.Errorf("it has not kept what it had: %v", err)
+		t.Errorf("the guard lost its previous listener: %v", err)
 	}
 }
 
@@ -512,11 +512,11 @@ func TestGuardExitsAfterAgentAndSupervisors(t *testing.T) {
 	agent.Wait()
 	for end := time.Now().Add(400 * time.Millisecond); time.Now().Before(end); <-time.After(20 * time.Millisecond) {
 		if !rec.Alive() {
-			t.Fatal("ended while a supervisor lives")
+			t.Fatal("the guard exited while a supervisor is running")
 		}
 	}
 	sup.Process.Kill()
 	sup.Wait()
-	until(t, "the guard's end", func() bool { return !rec.Alive() })
+	until(t, "the guard to exit", func() bool { return !rec.Alive() })
 	c.Close()
 }

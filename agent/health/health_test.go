@@ -27,19 +27,19 @@ func TestRulesOfOneStep(t *testing.T) {
 		want    spec.Result
 		open    bool
 	}{
-		"5.3 liveness starts as success":                    {spec.Liveness, nil, s, true},
-		"5.3 readiness starts as failure":                   {spec.Readiness, nil, f, true},
-		"5.2.12 one failure too few changes nothing":        {spec.Liveness, []spec.Result{f, f}, s, true},
-		"5.2.13 the threshold is met":                       {spec.Liveness, []spec.Result{f, f, f}, f, false},
-		"5.4.1 one success between resets the run":          {spec.Liveness, []spec.Result{f, f, s, f, f}, s, true},
-		"4.3 a discarded run counts for nothing":            {spec.Liveness, []spec.Result{f, f, u, f}, f, false},
-		"4.4 liveness that only errs kills nothing":         {spec.Liveness, []spec.Result{u, u, u, u, u}, s, true},
-		"4.4 readiness that only errs stays as it is":       {spec.Readiness, []spec.Result{s, s, u, u, u, u}, s, true},
-		"5.2.10 a discarded run breaks no run":              {spec.Readiness, []spec.Result{s, u, s}, s, true},
-		"5.2.12 one success too few":                        {spec.Readiness, []spec.Result{s}, f, true},
-		"5.2.13 readiness after its successes":              {spec.Readiness, []spec.Result{s, s}, s, true},
-		"5.3 readiness goes on probing after a failure":     {spec.Readiness, []spec.Result{s, s, f, f, f}, f, true},
-		"5.2.5 liveness is on hold after a failing verdict": {spec.Liveness, []spec.Result{f, f, f, s}, f, false},
+		"5.3 liveness starts as success":                  {spec.Liveness, nil, s, true},
+		"5.3 readiness starts as failure":                 {spec.Readiness, nil, f, true},
+		"5.2.12 one failure too few changes nothing":      {spec.Liveness, []spec.Result{f, f}, s, true},
+		"5.2.13 the threshold is met":                     {spec.Liveness, []spec.Result{f, f, f}, f, false},
+		"5.4.1 one success between resets the run":        {spec.Liveness, []spec.Result{f, f, s, f, f}, s, true},
+		"4.3 a discarded run does not count":              {spec.Liveness, []spec.Result{f, f, u, f}, f, false},
+		"4.4 errored liveness runs do not fail the probe": {spec.Liveness, []spec.Result{u, u, u, u, u}, s, true},
+		"4.4 errored readiness runs keep the verdict":     {spec.Readiness, []spec.Result{s, s, u, u, u, u}, s, true},
+		"5.2.10 a discarded run does not reset the count": {spec.Readiness, []spec.Result{s, u, s}, s, true},
+		"5.2.12 one success too few":                      {spec.Readiness, []spec.Result{s}, f, true},
+		"5.2.13 readiness meets its success threshold":    {spec.Readiness, []spec.Result{s, s}, s, true},
+		"5.3 readiness keeps probing after a failure":     {spec.Readiness, []spec.Result{s, s, f, f, f}, f, true},
+		"5.2.5 liveness pauses after a failing verdict":   {spec.Liveness, []spec.Result{f, f, f, s}, f, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tr := tracker(tc.kind, 2, 3)
@@ -67,7 +67,7 @@ func TestStartupProbePausesAfterAnyVerdict(t *testing.T) {
 			t.Errorf("5.3: startup begins with %v, open %v; want unknown and open", tr.Verdict(), tr.Open(t0))
 		}
 		if !tr.Observe(r, t0) || tr.Open(t0) {
-			t.Errorf("5.2.13: after %v startup is not on hold", r)
+			t.Errorf("5.2.13: the startup probe is not paused after %v", r)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func TestGates(t *testing.T) {
 	delayed := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
 	delayed.SetContainer(running("a"), t0)
 	if delayed.Open(t0.Add(4999*time.Millisecond)) || !delayed.Open(t0.Add(5*time.Second)) {
-		t.Error("5.2.8: the initial delay counts from the container's start")
+		t.Error("5.2.8: the initial delay does not count from the container's start")
 	}
 	slow := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
 	f := running("a")
@@ -84,14 +84,14 @@ func TestGates(t *testing.T) {
 	slow.SetContainer(f, t0)
 	f.Started = true // startup succeeds long after the container started
 	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.Open(t0.Add(20 * time.Second)) {
-		t.Error("5.3.1: the initial delay counts from the end of startup")
+		t.Error("5.3.1: the initial delay counts from the end of startup, want from the container's start")
 	}
 	none := tracker(spec.Liveness, 1, 1)
 	if none.Open(t0) {
-		t.Error("5.2.1: asked before anything is known")
+		t.Error("5.2.1: the probe runs before the container's state is known")
 	}
 	if none.SetContainer(Container{Running: true, Started: true}, t0); none.Open(t0) {
-		t.Error("5.2.3: asked without an instance")
+		t.Error("5.2.3: the probe runs without an instance")
 	}
 	live, start := tracker(spec.Liveness, 1, 1), tracker(spec.Startup, 1, 1)
 	unstarted := running("a")
@@ -99,7 +99,7 @@ func TestGates(t *testing.T) {
 	live.SetContainer(unstarted, t0)
 	start.SetContainer(running("a"), t0)
 	if live.Open(t0) || start.Open(t0) {
-		t.Error("5.2.9 startup gate: liveness asks before started, or startup after")
+		t.Error("5.2.9: liveness runs before the container has started, or startup runs afterwards")
 	}
 }
 
@@ -111,15 +111,15 @@ func TestANewInstanceStartsAfresh(t *testing.T) {
 	tr.SetContainer(running("b"), t0)
 	tr.Observe(spec.ResultFailure, t0)
 	if tr.Verdict() != spec.ResultSuccess {
-		t.Error("5.4.2, different on purpose: counters of the old instance count for the new one")
+		t.Error("5.4.2 (deliberate difference): the new instance inherited the old one's counters")
 	}
 	tr.Observe(spec.ResultFailure, t0)
 	tr.Observe(spec.ResultFailure, t0)
 	if tr.Open(t0) {
-		t.Fatal("not on hold")
+		t.Fatal("the probe is not paused")
 	}
 	if !tr.SetContainer(running("c"), t0) || tr.Verdict() != spec.ResultSuccess || !tr.Open(t0) {
-		t.Error("5.2.4: the hold or the verdict of the old instance stands for the new one")
+		t.Error("5.2.4: the new instance inherited the old one's pause or verdict")
 	}
 }
 
@@ -132,7 +132,7 @@ func TestAdoptedInstanceStartsWithoutVerdict(t *testing.T) {
 		t.Errorf("11.2: verdict %v, want none", tr.Verdict())
 	}
 	if !tr.Observe(spec.ResultSuccess, t0) || tr.Verdict() != spec.ResultSuccess {
-		t.Error("11.2: a full run gives the verdict")
+		t.Error("11.2: meeting the threshold did not set the verdict")
 	}
 }
 
@@ -143,7 +143,7 @@ func TestAContainerThatHasEndedIsAFailure(t *testing.T) {
 	f := running("a")
 	f.Running = false
 	if !tr.SetContainer(f, t0) || tr.Verdict() != spec.ResultFailure || tr.Open(t0) {
-		t.Errorf("5.2.6: verdict %v, open %v; want failure and shut", tr.Verdict(), tr.Open(t0))
+		t.Errorf("5.2.6: verdict %v, open %v; want failure and closed", tr.Verdict(), tr.Open(t0))
 	}
 }
 
@@ -194,21 +194,21 @@ func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 	held := running("a")
 	held.Deferred = true
 	if tr.SetContainer(held, t0) || !tr.Open(t0) || tr.Verdict() != f {
-		t.Fatalf("held: open %v, verdict %v; want it asked, and failing", tr.Open(t0), tr.Verdict())
+		t.Fatalf("deferred: open %v, verdict %v; want open and failing", tr.Open(t0), tr.Verdict())
 	}
 	if tr.Observe(f, t0) || !tr.Open(t0) {
-		t.Error("one more failure ends the asking")
+		t.Error("another failure paused the probe")
 	}
 	if !tr.Observe(s, t0) || tr.Verdict() != s {
 		t.Error("a success does not end the failing verdict")
 	}
 	tr.SetContainer(running("a"), t0)
 	if tr.Observe(f, t0) || tr.Verdict() != s || !tr.Observe(f, t0) || tr.Open(t0) {
-		t.Error("afterwards a verdict takes no full run, or does not end the asking")
+		t.Error("a later verdict ignored the threshold or did not pause the probe")
 	}
 	tr.SetContainer(held, t0)
 	if tr.SetContainer(running("a"), t0); tr.Open(t0) || tr.Verdict() != f {
-		t.Error("let go, it is asked on")
+		t.Error("the probe still runs after the deferral has ended")
 	}
 	if tr.SetContainer(running("b"), t0); !tr.Open(t0) || tr.Verdict() != s {
 		t.Error("a new instance does not reset the tracker")

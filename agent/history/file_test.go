@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// opened opens a history file of the minimum size.
-func opened(t testing.TB, path string, log *bytes.Buffer) *File {
+// openTestFile opens a history file of the minimum size.
+func openTestFile(t testing.TB, path string, log *bytes.Buffer) *File {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	if log != nil {
@@ -35,47 +35,47 @@ func opened(t testing.TB, path string, log *bytes.Buffer) *File {
 
 func TestHistorySurvivesRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
-	h := New(opened(t, path, nil))
+	h := New(openTestFile(t, path, nil))
 	for i := range 100 {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(i), 0), Instance: "i", Output: fmt.Sprint(i % 3), CPU: -1, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure})
 	}
 	if got := h.Last(id, 1000); len(got) != 100 || got[0].Start.Unix() != 0 {
-		t.Errorf("%d are told: %s", len(got), starts(got))
+		t.Errorf("got %d attempts: %s", len(got), starts(got))
 	}
-	h = New(opened(t, path, nil)) // reopen without closing, as after a crash
+	h = New(openTestFile(t, path, nil)) // reopen without closing, as after a crash
 	h.Add(id, spec.Attempt{Start: time.Unix(100, 0)})
 	got := h.Last(id, 50)
 	if len(got) != 50 || got[49].Start.Unix() != 100 || got[0].Start.Unix() != 51 {
-		t.Fatalf("%d are told: %s", len(got), starts(got))
+		t.Fatalf("got %d attempts: %s", len(got), starts(got))
 	}
 	want := spec.Attempt{Start: time.Unix(99, 0), Instance: "i", Output: "0", CPU: -1, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure}
 	if diff := cmp.Diff(want, got[48]); diff != "" {
 		t.Error(diff)
 	}
 	if got := h.Last(spec.ProbeID{PodUID: "other"}, 5); len(got) != 0 {
-		t.Errorf("of another probe: %v", got)
+		t.Errorf("attempts of another probe: %v", got)
 	}
 }
 
 func TestFullFileOverwritesOldestAttempts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
-	f := opened(t, path, nil)
+	f := openTestFile(t, path, nil)
 	const total = 3 * MinFile / attemptBytes
 	for i := range total {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0)})
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Size() > MinFile {
-		t.Errorf("it takes %d bytes, %v", info.Size(), err)
+		t.Errorf("the file has %d bytes, %v", info.Size(), err)
 	}
-	for _, h := range []*File{f, opened(t, path, nil)} {
+	for _, h := range []*File{f, openTestFile(t, path, nil)} {
 		got := h.Last(id, total)
 		if n := len(got); n < MinFile/attemptBytes/2 || n > MinFile/attemptBytes {
-			t.Errorf("%d are kept", n)
+			t.Errorf("%d attempts are kept", n)
 		}
 		for i, a := range got {
 			if a.Start.Unix() != int64(total-len(got)+i) {
-				t.Fatalf("attempt %d is of %d", i, a.Start.Unix())
+				t.Fatalf("index %d has attempt %d", i, a.Start.Unix())
 			}
 		}
 	}
@@ -129,7 +129,7 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 
 func TestDamagedBlockIsSkipped(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
-	f := opened(t, path, nil)
+	f := openTestFile(t, path, nil)
 	const total = 3 * blockBytes / attemptBytes
 	for i := range total {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0)})
@@ -144,10 +144,10 @@ func TestDamagedBlockIsSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	f = opened(t, path, &log)
+	f = openTestFile(t, path, &log)
 	got := f.Last(id, total)
 	if len(got) < total/2 || len(got) > 3*total/4 || got[0].Start.Unix() != 0 || got[len(got)-1].Start.Unix() != total-1 {
-		t.Errorf("%d of %d are told", len(got), total)
+		t.Errorf("got %d of %d attempts", len(got), total)
 	}
 	if !strings.Contains(log.String(), "damaged=1") {
 		t.Errorf("logged %q", &log)
@@ -165,7 +165,7 @@ func TestUnusableFileIsRenamed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "history")
-			f := opened(t, path, nil)
+			f := openTestFile(t, path, nil)
 			f.Add(id, &spec.Attempt{})
 			f.Close()
 			data, err := os.ReadFile(path)
@@ -177,12 +177,12 @@ func TestUnusableFileIsRenamed(t *testing.T) {
 				t.Fatal(err)
 			}
 			var log bytes.Buffer
-			f = opened(t, path, &log)
+			f = openTestFile(t, path, &log)
 			if got := f.Last(id, 5); len(got) != 0 || !strings.Contains(log.String(), "renaming it") {
-				t.Errorf("%d are told, logged %q", len(got), &log)
+				t.Errorf("got %d attempts, logged %q", len(got), &log)
 			}
 			if kept, err := os.ReadFile(path + "." + tc.aside); err != nil || !bytes.Equal(kept, data) {
-				t.Errorf("it is not what it was: %v", err)
+				t.Errorf("the file has changed: %v", err)
 			}
 		})
 	}
@@ -190,7 +190,7 @@ func TestUnusableFileIsRenamed(t *testing.T) {
 
 func TestResizeKeepsAttempts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
-	f := opened(t, path, nil)
+	f := openTestFile(t, path, nil)
 	for i := range 10 {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0), Output: "x"})
 	}
@@ -201,18 +201,18 @@ func TestResizeKeepsAttempts(t *testing.T) {
 	}
 	defer f.Close()
 	if got := f.Last(id, 20); len(got) != 10 || got[9].Output != "x" || got[0].Start.Unix() != 0 {
-		t.Errorf("%d are told: %s", len(got), starts(got))
+		t.Errorf("got %d attempts: %s", len(got), starts(got))
 	}
 	for _, size := range []int64{0, MinFile - 1, MaxFile + 1} {
 		if f, err := OpenFile(path, size, nil); err == nil {
 			f.Close()
-			t.Errorf("%d bytes are taken", size)
+			t.Errorf("a size of %d bytes was accepted", size)
 		}
 	}
 }
 
 func TestOutputsTakeNoMoreThanAQuarterOfABlock(t *testing.T) {
-	f := opened(t, filepath.Join(t.TempDir(), "history"), nil)
+	f := openTestFile(t, filepath.Join(t.TempDir(), "history"), nil)
 	long := strings.Repeat("x", MaxOutput-8)
 	n := maxTexts / MaxOutput
 	for i := range n + 2 {
@@ -220,12 +220,12 @@ func TestOutputsTakeNoMoreThanAQuarterOfABlock(t *testing.T) {
 	}
 	got := f.Last(id, n+2)
 	if len(got) != n+2 || !strings.HasPrefix(got[n-1].Output, fmt.Sprintf("%08d", n-1)) || got[n].Output != LostOutput {
-		t.Errorf("%d are told, the last %.20q", len(got), got[len(got)-1].Output)
+		t.Errorf("got %d attempts, the last is %.20q", len(got), got[len(got)-1].Output)
 	}
 }
 
 func TestAnAttemptIsPutInTheFileWithoutAllocating(t *testing.T) {
-	f := opened(t, filepath.Join(t.TempDir(), "history"), nil)
+	f := openTestFile(t, filepath.Join(t.TempDir(), "history"), nil)
 	a := spec.Attempt{Start: time.Unix(1, 0), Instance: "process://i", Output: "ok"}
 	for range 4 * MinFile / attemptBytes { // warm up by using every block
 		f.Add(id, &a)
@@ -243,7 +243,7 @@ func TestIOErrorFallsBackToMemory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "history")
 			var log bytes.Buffer
-			h := New(opened(t, path, &log))
+			h := New(openTestFile(t, path, &log))
 			h.Add(id, spec.Attempt{})
 			if err := os.Truncate(path, pageBytes); err != nil { // access beyond the end raises SIGBUS, like a bad sector
 				t.Fatal(err)
@@ -251,7 +251,7 @@ func TestIOErrorFallsBackToMemory(t *testing.T) {
 			touch(h)
 			h.Add(id, spec.Attempt{Start: time.Unix(2, 0)})
 			if got := h.Last(id, 5); len(got) < 2 || got[len(got)-1].Start.Unix() != 2 {
-				t.Errorf("%d are told: %s", len(got), starts(got))
+				t.Errorf("got %d attempts: %s", len(got), starts(got))
 			}
 			if n := strings.Count(log.String(), "history in memory only"); n != 1 {
 				t.Errorf("it is said %d times:\n%s", n, &log)
@@ -261,7 +261,7 @@ func TestIOErrorFallsBackToMemory(t *testing.T) {
 }
 
 func BenchmarkFileAdd(b *testing.B) {
-	f := opened(b, filepath.Join(b.TempDir(), "history"), nil)
+	f := openTestFile(b, filepath.Join(b.TempDir(), "history"), nil)
 	a := spec.Attempt{Start: time.Unix(1, 0), Instance: "process://i", Output: "ok"}
 	b.ReportAllocs()
 	for b.Loop() {
@@ -291,7 +291,7 @@ func TestFullDiskOverwritesOldestAttempts(t *testing.T) {
 	}
 	got := f.Last(id, total)
 	if n := len(got); n < growBytes/attemptBytes/2 || n > growBytes/attemptBytes || got[n-1].Start.Unix() != total-1 {
-		t.Errorf("%d are told", n)
+		t.Errorf("got %d attempts", n)
 	}
 	if n := strings.Count(log.String(), "cannot grow"); n != 1 {
 		t.Errorf("it is said %d times:\n%s", n, &log)

@@ -16,8 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// followed runs f while following the probes of pod "u". Every callback except the first waits for gate.
-func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
+// whileFollowing runs f while following the probes of pod "u". Every callback except the first waits for gate.
+func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		h, gate := New(nil), make(chan struct{})
@@ -38,7 +38,7 @@ func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []bat
 		cancel()
 		err = <-done
 		if len(h.followers) != 0 {
-			t.Error("it is told of attempts for ever")
+			t.Error("the follower was not removed")
 		}
 	})
 	return calls, err
@@ -47,7 +47,7 @@ func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []bat
 func at(second int) spec.Attempt { return spec.Attempt{Start: time.Unix(int64(second), 0)} }
 
 func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
-	calls, err := followed(t, func(h *History, gate chan struct{}) {
+	calls, err := whileFollowing(t, func(h *History, gate chan struct{}) {
 		close(gate)
 		h.Add(id, at(1))
 		h.Add(spec.ProbeID{PodUID: "other", Container: "c", Kind: spec.Liveness}, at(2))
@@ -56,7 +56,7 @@ func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
 		h.Add(id, at(3))
 	})
 	if !errors.Is(err, context.Canceled) {
-		t.Errorf("ended by %v", err)
+		t.Errorf("Follow returned %v", err)
 	}
 	if len(calls) != 3 || len(calls[0].attempts) != 0 {
 		t.Fatalf("%d calls: %v", len(calls), calls)
@@ -70,7 +70,7 @@ func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
 }
 
 func TestSlowFollowerDropsAndCountsOldestAttempts(t *testing.T) {
-	calls, _ := followed(t, func(h *History, gate chan struct{}) {
+	calls, _ := whileFollowing(t, func(h *History, gate chan struct{}) {
 		h.Add(id, at(0)) // the follower blocks on this attempt
 		synctest.Wait()
 		for i := range QueueSize + 7 {
@@ -90,6 +90,6 @@ func TestSlowFollowerDropsAndCountsOldestAttempts(t *testing.T) {
 func TestFollowReturnsCallbackError(t *testing.T) {
 	enough := errors.New("enough")
 	if err := New(nil).Follow(t.Context(), nil, func([]spec.ProbeAttempt, uint64) error { return enough }); !errors.Is(err, enough) {
-		t.Errorf("ended by %v", err)
+		t.Errorf("Follow returned %v", err)
 	}
 }

@@ -25,7 +25,7 @@ func starts(as []spec.Attempt) (text string) {
 func TestTheNewestAttemptsAreKeptOldestFirst(t *testing.T) {
 	h := New(nil)
 	if got := h.Last(id, 5); len(got) != 0 {
-		t.Errorf("of an unknown probe: %v", got)
+		t.Errorf("attempts of an unknown probe: %v", got)
 	}
 	for i := range 3 {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(i), 0)})
@@ -72,7 +72,7 @@ func TestLastReturnsCopy(t *testing.T) {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(100+i), 0)})
 	}
 	if got[0].Start.Unix() != 1 {
-		t.Errorf("it became %v", got[0].Start)
+		t.Errorf("the attempt changed to %v", got[0].Start)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestUsageIncludesOverwrittenAttempts(t *testing.T) {
 	}
 	h.Forget(id)
 	if cpu, n := h.Usage(id); cpu != 0 || n != 0 {
-		t.Errorf("of a probe that is forgotten: %v in %d attempts", cpu, n)
+		t.Errorf("after Forget: %v in %d attempts", cpu, n)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestOutputsOfANodeAreBounded(t *testing.T) {
 	h.Forget(probe(0))
 	h.Add(last, spec.Attempt{Output: "there is room again"})
 	if got := h.Last(last, 1)[0].Output; got != "there is room again" {
-		t.Errorf("after some have gone: %.20q", got)
+		t.Errorf("after space was freed: %.20q", got)
 	}
 }
 

@@ -155,10 +155,10 @@ func TestHelloFailsIfSessionNumberCannotBeSaved(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := b.Hello(); err == nil {
-		t.Fatal("numbered without a disk")
+		t.Fatal("got a session number that was not saved")
 	}
 	if b.Sent(n, 2); b.slot(web) == 0 {
-		t.Error("the session before is gone")
+		t.Error("the previous session was lost")
 	}
 }
 
@@ -180,23 +180,23 @@ func TestAnAcknowledgementMovesTheDeadlineOnThePage(t *testing.T) {
 	n := b.session(web)
 	slot := b.slot(web)
 	if got := b.page.Deadline(slot, web.Epoch); got != t0+ttl {
-		t.Errorf("at first %v", got)
+		t.Errorf("initial deadline %v", got)
 	}
 	b.now += time.Second
 	b.Sent(n, 2)
 	b.now += time.Second
 	b.Acked(n, 2, ttl)
 	if got, want := b.page.Deadline(slot, web.Epoch), t0+time.Second+ttl; got != want {
-		t.Errorf("then %v, want %v: from when it was sent", got, want)
+		t.Errorf("deadline %v, want %v, counted from the send time", got, want)
 	}
 	if b.slot(web) != slot {
-		t.Error("another slot at the second call")
+		t.Error("the second call returned a different slot")
 	}
 	b.Withdraw(n, []fence.Binding{web})
 	b.Sent(n, 3)
 	b.Acked(n, 3, ttl)
 	if got, want := b.page.Deadline(slot, web.Epoch), t0+time.Second+ttl; got != want {
-		t.Errorf("withdrawn, yet %v", got)
+		t.Errorf("a withdrawn binding has deadline %v", got)
 	}
 }
 
@@ -214,9 +214,9 @@ func TestSlotNeedsAssignmentAndAcknowledgement(t *testing.T) {
 			t.Errorf("%s: %v", when, err)
 		}
 	}
-	refused("before the full set")
+	refused("before the full sync")
 	b.Assign(n, false, []fence.Binding{web})
-	refused("before the full set is whole")
+	refused("before the full sync is complete")
 	b.Assign(n, true, []fence.Binding{web})
 	refused("before an acknowledgement")
 	b.Sent(n, 1)
@@ -244,15 +244,15 @@ func TestSlotWaitsBrieflyForAcknowledgement(t *testing.T) {
 			b.Acked(n, 2, ttl)
 		}()
 		if b.slot(db); time.Since(start) != 10*time.Millisecond {
-			t.Errorf("it started after %v, its time came after 10ms", time.Since(start))
+			t.Errorf("got the slot after %v, although it was usable after 10ms", time.Since(start))
 		}
 		b.Assign(n, false, []fence.Binding{{UID: "late", Epoch: 11}})
 		start = time.Now()
 		if _, err := b.Slot(t.Context(), "late", 11); !errors.Is(err, ErrNotAssigned) || time.Since(start) != ackWait {
-			t.Errorf("without any answer: %v after %v", err, time.Since(start))
+			t.Errorf("without an acknowledgement: %v after %v", err, time.Since(start))
 		}
 		if _, err := b.Slot(t.Context(), "never", 12); !errors.Is(err, ErrNotAssigned) || time.Since(start) != ackWait {
-			t.Errorf("what is not assigned: %v, after %v more", err, time.Since(start)-ackWait)
+			t.Errorf("unassigned binding: %v, after another %v", err, time.Since(start)-ackWait)
 		}
 	})
 }
@@ -273,7 +273,7 @@ func TestSlotsAreUniqueUntilExhausted(t *testing.T) {
 		seen[slot] = true
 	}
 	if _, err := b.Slot(t.Context(), "p", MaxSlots+1); !errors.Is(err, ErrNoSlot) {
-		t.Errorf("one more: %v", err)
+		t.Errorf("one binding too many: %v", err)
 	}
 	b.Release("p", 5)
 	b.slot(all[MaxSlots])
@@ -297,7 +297,7 @@ func TestAdoptedPodKeepsSlotAndDeadline(t *testing.T) {
 	b.Adopt(web.UID, web.Epoch, slot)
 	b.session(web, db)
 	if b.slot(db) == slot || b.slot(web) != slot {
-		t.Error("its slot was given away")
+		t.Error("the binding's slot was reused")
 	}
 	if got, want := b.page.Deadline(slot, web.Epoch), t0+time.Second+ttl; got != want {
 		t.Errorf("deadline %v, want %v", got, want)
@@ -307,21 +307,21 @@ func TestAdoptedPodKeepsSlotAndDeadline(t *testing.T) {
 func TestLongestCountsDeadlinesTimersAndPodsThatAreNotAdoptedYet(t *testing.T) {
 	b := newFixture(t)
 	if got := b.Longest(); got != 0 {
-		t.Errorf("without pods %v", got)
+		t.Errorf("remaining time without pods: %v", got)
 	}
 	b.session(web)
 	slot := b.slot(web)
 	b.now += 4 * time.Second
 	if got := b.Longest(); got != 6*time.Second {
-		t.Errorf("by the deadline %v", got)
+		t.Errorf("remaining time from the deadline: %v", got)
 	}
 	b.page.armed[slot] = b.now + 100*time.Second
 	if got := b.Longest(); got != 100*time.Second {
-		t.Errorf("by the timer %v", got)
+		t.Errorf("remaining time from the armed timer: %v", got)
 	}
 	b.restart()
 	if got := b.Longest(); got != 100*time.Second {
-		t.Errorf("after a restart, before it is adopted %v", got)
+		t.Errorf("remaining time after a restart, before adoption: %v", got)
 	}
 }
 
@@ -331,7 +331,7 @@ func TestSlotsAreAssignedAgainOnNewPage(t *testing.T) {
 	slot := b.slot(web)
 	b.page = &fakePage{}
 	if b.slot(web) != slot || b.page.Deadline(slot, web.Epoch) != t0+ttl {
-		t.Errorf("asked for a slot: %v", b.page.Deadline(slot, web.Epoch))
+		t.Errorf("requesting a slot: %v", b.page.Deadline(slot, web.Epoch))
 	}
 	b.page = &fakePage{}
 	b.now += time.Second

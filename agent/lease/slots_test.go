@@ -15,7 +15,7 @@ func TestReleaseClearsDeadline(t *testing.T) {
 		t.Errorf("deadline %v", got)
 	}
 	if got := b.page.Latest(); got != 0 {
-		t.Errorf("%v counts as the latest: a hold would never be taken back for it", got)
+		t.Errorf("the latest deadline is %v, want 0: the shutdown extension would never end", got)
 	}
 	b.Release(web.UID, web.Epoch) // Release is idempotent
 	if b.taken[slot] {
@@ -36,7 +36,7 @@ func TestAdoptIgnoresDuplicatePodsAndSlots(t *testing.T) {
 	}
 	b.session(web, db)
 	if b.slot(web) != 3 || b.slot(db) == 3 {
-		t.Error("another slot than it was adopted with")
+		t.Error("the slot differs from the adopted one")
 	}
 }
 
@@ -45,7 +45,7 @@ func TestAdoptedPodGetsDeadlineOnNewPage(t *testing.T) {
 	b.Adopt(web.UID, web.Epoch, 3)
 	b.session(web)
 	if got := b.slot(web); got != 3 || b.page.Deadline(got, web.Epoch) == 0 {
-		t.Errorf("slot %d, deadline %v: its supervisor would refuse to start for ever", got, b.page.Deadline(3, web.Epoch))
+		t.Errorf("slot %d, deadline %v: the supervisor would never start", got, b.page.Deadline(3, web.Epoch))
 	}
 }
 
@@ -54,15 +54,15 @@ func TestABindingIsLiveUntilItsDeadlineAndAtItsEpochOnly(t *testing.T) {
 	b.session(web)
 	b.slot(web)
 	if !b.Live(web.UID, web.Epoch) || b.Live(web.UID, web.Epoch+1) || b.Live(db.UID, db.Epoch) {
-		t.Error("live is not what has time, and only that")
+		t.Error("want exactly the bindings with time left to be live")
 	}
 	b.now = t0 + ttl
 	if b.Live(web.UID, web.Epoch) {
-		t.Error("live at its deadline")
+		t.Error("the binding is live at its deadline")
 	}
 	b.now = t0
 	b.Release(web.UID, web.Epoch)
 	if b.Live(web.UID, web.Epoch) {
-		t.Error("live though it has ended")
+		t.Error("the binding is live after it has ended")
 	}
 }

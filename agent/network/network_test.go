@@ -45,15 +45,15 @@ func TestLowestFreeAddressIsGiven(t *testing.T) {
 		}
 		a.Release("a")
 		if ip := allocate(t, a, "c"); ip != "127.77.3.3" {
-			t.Errorf("address %s, want 127.77.3.3: .1 rests", ip)
+			t.Errorf("address %s, want 127.77.3.3, because .1 was released recently", ip)
 		}
 		if ip := allocate(t, a, "a"); ip != "127.77.3.1" {
-			t.Errorf("address %s, want the pod's own again", ip)
+			t.Errorf("address %s, want the pod's previous address", ip)
 		}
 		a.Release("a")
 		time.Sleep(network.ReuseDelay)
 		if ip := allocate(t, a, "d"); ip != "127.77.3.1" {
-			t.Errorf("address %s, want 127.77.3.1 after its rest", ip)
+			t.Errorf("address %s, want 127.77.3.1 after the reuse delay", ip)
 		}
 	})
 }
@@ -89,7 +89,7 @@ func TestAllAddressesTaken(t *testing.T) {
 		}
 	}
 	if len(pods) != 1000 || a.Claim("another", "127.74.3.250") || !a.Claim(pods["127.74.3.250"], "127.74.3.250") {
-		t.Errorf("%d addresses, want 1000, each its pod's", len(pods))
+		t.Errorf("%d distinct addresses, want 1000", len(pods))
 	}
 	if _, err := a.Allocate("one more"); !errors.Is(err, network.ErrExhausted) {
 		t.Errorf("err %v, want ErrExhausted", err)
@@ -110,7 +110,7 @@ func TestDamagedFileIsLoggedAndAddressesAreClaimedBack(t *testing.T) {
 			}
 			first, again := a.Claim("x", "127.77.3.1"), a.Claim("x", "127.77.3.1")
 			if !first || !again || a.Claim("y", "127.77.3.1") || !a.Claim("z", "10.0.0.1") {
-				t.Error("claims: want x's taken, y's refused, z's no matter")
+				t.Error("claims: want x's accepted, y's refused and z's ignored")
 			}
 			if ip := allocate(t, a, "new"); ip != "127.77.3.2" {
 				t.Errorf("address %s, want 127.77.3.2", ip)
@@ -147,11 +147,11 @@ func TestPodsUseNodeAddressWithoutNodeNumber(t *testing.T) {
 	}
 	now = "192.0.2.8"
 	if ip := allocate(t, a, "a"); ip != now {
-		t.Errorf("address %s after the node's has changed to %s", ip, now)
+		t.Errorf("address %s after the node's address changed to %s", ip, now)
 	}
 	for _, cfg := range []network.Config{{Node: 255}, {Node: -1}, {}} {
 		if _, err := network.Open(cfg, slog.New(slog.DiscardHandler)); err == nil {
-			t.Errorf("%+v was taken", cfg)
+			t.Errorf("%+v was accepted", cfg)
 		}
 	}
 }
@@ -204,12 +204,12 @@ func TestAllocatesFromPodCIDRAndPersists(t *testing.T) {
 		t.Fatalf("%s, %v; want ErrNoNetwork", ip, err)
 	}
 	if !a.Claim("x", "10.77.3.2") {
-		t.Error("an address of no network we know was refused")
+		t.Error("an address outside all known networks was refused")
 	}
 	own := netip.MustParsePrefix("10.77.3.0/24")
 	for _, bad := range []string{"10.77.3.0/25", "10.77.3.1/24", "fd00::/24", "0.0.0.0/0"} {
 		if err := a.Use(netip.MustParsePrefix(bad)); err == nil {
-			t.Errorf("%s was taken", bad)
+			t.Errorf("%s was accepted", bad)
 		}
 	}
 	if err := a.Use(own); err != nil {
@@ -219,7 +219,7 @@ func TestAllocatesFromPodCIDRAndPersists(t *testing.T) {
 		t.Errorf("addresses %s and %s, want the third and fourth", one, two)
 	}
 	if a.Claim("c", "10.77.3.3") || !a.Claim("c", "10.77.3.4") || !a.Claim("d", "10.77.3.1") || !a.Claim("d", "10.77.4.9") {
-		t.Error("claims: want b's refused, a free one taken, the node's and another node's no matter")
+		t.Error("claims: want b's address refused, a free one accepted, and those of this node and another node ignored")
 	}
 	a = openFlat(t, path, log) // the CIDR comes from the file
 	want := map[string]netip.Addr{"a": netip.MustParseAddr("10.77.3.2"), "b": netip.MustParseAddr("10.77.3.3"), "c": netip.MustParseAddr("10.77.3.4")}

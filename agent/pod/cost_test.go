@@ -30,19 +30,19 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 		// reportAt lists the samples that cause an event.
 		reportAt []int
 	}{
-		"over a tenth":                          {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
-		"just a tenth":                          {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
+		"more than 10%":                         {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
+		"exactly 10%":                           {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
 		"both kinds together":                   {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 400 * time.Millisecond, 400 * time.Millisecond, 6}}, []int{1}},
 		"usage before the first check":          {100, 10, []costSample{{0, "a", min, 0, 9}, {min, "a", min + 500*time.Millisecond, 0, 9}}, nil},
 		"not yet a minute":                      {100, 10, []costSample{{0, "a", 0, 0, 0}, {59 * s, "a", 30 * s, 0, 9}, {s, "a", 30 * s, 0, 9}}, []int{2}},
-		"a peak that is over":                   {100, 10, []costSample{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
+		"a past peak":                           {100, 10, []costSample{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
 		"a new instance starts over":            {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "b", 30 * s, 0, 9}, {min, "b", 31 * s, 0, 9}}, []int{2}},
 		"counters were reset":                   {100, 10, []costSample{{0, "a", 30 * s, 0, 9}, {min, "a", 3 * s, 0, 1}, {min, "a", 6 * s, 0, 2}}, []int{2}},
 		"once, and again after an hour":         {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {min, "a", 10 * s, 0, 9}, {58 * min, "a", 600 * s, 0, 9}, {min, "a", 605 * s, 0, 9}}, []int{1, 4}},
-		"of another instance at once":           {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3}},
+		"another instance warns immediately":    {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3}},
 		"without a limit":                       {0, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
 		"the warning is disabled":               {100, 0, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
-		"of a large limit":                      {8000, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2}},
+		"a large limit":                         {8000, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2}},
 		"without an instance there is no event": {100, 10, []costSample{{0, "", 0, 0, 0}, {min, "", 30 * s, 0, 9}}, nil},
 	} {
 		var cost ProbeCost
@@ -59,7 +59,7 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 			}
 		}
 		if len(reportAt) != len(tc.reportAt) || len(reportAt) > 0 && (reportAt[0] != tc.reportAt[0] || reportAt[len(reportAt)-1] != tc.reportAt[len(reportAt)-1]) {
-			t.Errorf("%s: told at %v, want %v", name, reportAt, tc.reportAt)
+			t.Errorf("%s: warned at %v, want %v", name, reportAt, tc.reportAt)
 		}
 	}
 }
@@ -96,15 +96,15 @@ func TestCostWarningComesWithinTwoMinutesAndOnlyAboveThreshold(t *testing.T) {
 				events++
 			}
 			if ok && (share < 1 || !strings.Contains(e.Message, "liveness")) {
-				t.Fatalf("%v of what is allowed gives %q", share, e.Message)
+				t.Fatalf("%v of the allowed usage caused the warning %q", share, e.Message)
 			}
 			if share > 1 && events == 0 && now.Sub(start) > 2*time.Minute {
-				t.Fatalf("%v of what is allowed is not told after %v", share, now.Sub(start))
+				t.Fatalf("%v of the allowed usage caused no warning after %v", share, now.Sub(start))
 			}
 			now = now.Add(time.Duration(rapid.Int64Range(1, int64(CostWindow)).Draw(t, "pause")))
 		}
 		if events > 1 {
-			t.Fatalf("told %d times within an hour", events)
+			t.Fatalf("warned %d times within an hour", events)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestTerminationRecordHasCauseOfKill(t *testing.T) {
 	plan := m.Decide(now, w, *s)
 	want := DetailRequest{Container: "c", Instance: "i0", Probe: spec.Liveness}
 	if len(plan.DetailRequests) != 1 || plan.DetailRequests[0] != want {
-		t.Fatalf("asked %+v, want %+v", plan.DetailRequests, want)
+		t.Fatalf("requested %+v, want %+v", plan.DetailRequests, want)
 	}
 	var attempts []spec.Attempt
 	for i := range spec.MaxRecordedAttempts + 3 {
@@ -42,7 +42,7 @@ func TestTerminationRecordHasCauseOfKill(t *testing.T) {
 	m.Decide(now.Add(3*time.Second), w, *s)
 	e := m.History(now.Add(3*time.Second), "c")
 	if len(e.Terminations) != 1 {
-		t.Fatalf("%d ends are kept", len(e.Terminations))
+		t.Fatalf("%d termination records are kept", len(e.Terminations))
 	}
 	end := e.Terminations[0]
 	if end.Probe != spec.Liveness || end.Grace != 30*time.Second || !end.StopTime.Equal(now) || end.ExitCode != 143 || !strings.Contains(end.Why, "failed liveness probe") {
@@ -68,16 +68,16 @@ func TestHistoryKeepsLastThreeTerminationsWithOOMMemory(t *testing.T) {
 			}
 		}
 		if asked != 1 {
-			t.Errorf("end %d: asked %d times", i, asked)
+			t.Errorf("termination %d: %d requests", i, asked)
 		}
 	}
 	ends := m.History(now, "c").Terminations
 	if len(ends) != spec.MaxTerminationRecords {
-		t.Fatalf("%d ends are kept", len(ends))
+		t.Fatalf("%d termination records are kept", len(ends))
 	}
 	for i, e := range ends {
 		if want := int32(i + 3); e.Attempt != want || e.MemoryBytes != int64(want)<<20 {
-			t.Errorf("end %d: %+v, want attempt %d", i, e, want)
+			t.Errorf("termination %d: %+v, want attempt %d", i, e, want)
 		}
 	}
 }

@@ -18,7 +18,7 @@ func withPreStop(_ *spec.Pod, c *spec.Container) { c.PreStop = &spec.Hook{Sleep:
 
 // stops returns the pending StopContainer actions.
 func (w *world) stops() (all []pod.Action) {
-	for _, a := range w.held {
+	for _, a := range w.pending {
 		if a.Kind == pod.StopContainer {
 			all = append(all, a)
 		}
@@ -37,10 +37,10 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	if s := w.status("web"); s.Started || s.Ready || s.State.Running == nil || len(w.plan.Probes) != 0 {
 		t.Errorf("during the hook: %+v, probes %v", s, w.plan.Probes)
 	}
-	if w.after(time.Hour); len(w.held) != 1 {
-		t.Errorf("%d hooks under way", len(w.held))
+	if w.after(time.Hour); len(w.pending) != 1 {
+		t.Errorf("%d hooks in flight", len(w.pending))
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	if !slices.Contains(w.actions, "start container log") || len(w.plan.Probes) != 3 {
 		t.Errorf("actions %q, probes %v", w.actions, w.plan.Probes)
@@ -56,7 +56,7 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	}
 	w.exit("web", 1)
 	w.after(time.Minute)
-	if n := len(w.held); n != 2 {
+	if n := len(w.pending); n != 2 {
 		t.Errorf("%d hooks, want one for each instance", n)
 	}
 }
@@ -73,7 +73,7 @@ func TestFailedPostStartKillsContainerAndAppliesRestartPolicy(t *testing.T) {
 				t.Errorf("events %q, grace %v", w.events, w.grace)
 			}
 			if w.instance("log") == nil || !slices.Contains(w.actions, "stop container web") {
-				t.Errorf("the next one waits, or the failed one goes on: %q", w.actions)
+				t.Errorf("the next container did not start, or the failed one still runs: %q", w.actions)
 			}
 			w.after(time.Minute)
 			if got := w.instance("web").Running; got != restarted {
@@ -100,7 +100,7 @@ func TestPostStartStateSurvivesAgentRestart(t *testing.T) {
 	w.restart()
 	w.hold[pod.RunPostStart] = false
 	if w.step(); !w.status("web").Started || strings.Count(strings.Join(w.actions, "\n"), "postStart") != 2 {
-		t.Errorf("one that was under way was not done again: %q", w.actions)
+		t.Errorf("an interrupted hook was not repeated: %q", w.actions)
 	}
 	w = newWorld(t, onePod(withPostStart))
 	w.fail[pod.RunPostStart] = pod.Result{Failure: pod.Other}
@@ -108,7 +108,7 @@ func TestPostStartStateSurvivesAgentRestart(t *testing.T) {
 	w.step()
 	w.restart()
 	if w.step(); len(w.stops()) != 1 {
-		t.Errorf("one that failed before it kills nothing after it: %q", w.actions)
+		t.Errorf("a hook that failed before the agent's restart did not kill its container: %q", w.actions)
 	}
 }
 
@@ -118,14 +118,14 @@ func TestPostStartResultOfOldInstanceIsIgnored(t *testing.T) {
 	w.step()
 	w.exit("web", 1)
 	w.after(time.Minute) // the next instance waits for the hook's action to end
-	w.m.Done(w.now, w.w, w.held[0].Seq, pod.Result{Failure: pod.Other})
+	w.m.Done(w.now, w.w, w.pending[0].Seq, pod.Result{Failure: pod.Other})
 	w.step()
-	if w.hasEvent("FailedPostStartHook") || len(w.held) != 2 || !w.instance("web").Running {
-		t.Errorf("events %q, held %v", w.events, w.held)
+	if w.hasEvent("FailedPostStartHook") || len(w.pending) != 2 || !w.instance("web").Running {
+		t.Errorf("events %q, pending actions %v", w.events, w.pending)
 	}
 	w.w.Stop = true
 	w.step()
-	w.m.Done(w.now, w.w, w.held[1].Seq, pod.Result{Failure: pod.Other})
+	w.m.Done(w.now, w.w, w.pending[1].Seq, pod.Result{Failure: pod.Other})
 	if w.step(); w.hasEvent("FailedPostStartHook") || !w.plan.Stopped {
 		t.Errorf("stopped %v, events %q", w.plan.Stopped, w.events)
 	}
@@ -141,7 +141,7 @@ func TestPreStopRunsOncePerInstance(t *testing.T) {
 		hook bool
 	}{
 		"deleted":             {deleted(30 * time.Second), true},
-		"deleted at once":     {deleted(0), false},
+		"deleted immediately": {deleted(0), false},
 		"moved":               {func(w *world) { w.w.Stop = true }, true},
 		"killed by liveness":  {func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure) }, true},
 		"evicted":             {func(w *world) { w.m.Evict("too much") }, true},

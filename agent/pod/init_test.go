@@ -53,7 +53,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 		t.Errorf("phase %s, Initialized %+v", w.plan.Status.Phase, initialized)
 	}
 	if s := w.status("web"); s.State.Waiting == nil || s.State.Waiting.Reason != "PodInitializing" {
-		t.Errorf("web waits as %+v", s.State)
+		t.Errorf("web has the waiting state %+v", s.State)
 	}
 	w.exit("a", 0)
 	w.step()
@@ -62,7 +62,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 		t.Errorf("message %q", got)
 	}
 	if a := w.plan.Status.Container("a"); !a.Ready || a.State.Terminated == nil {
-		t.Errorf("a completed, and is told as %+v", a)
+		t.Errorf("container a completed, but its status is %+v", a)
 	}
 	w.exit("b", 0)
 	w.step()
@@ -106,7 +106,7 @@ func TestFailedInitContainerIsTriedAgainUnlessThePolicyIsNever(t *testing.T) {
 	if w.plan.Status.Phase != spec.PhasePending {
 		t.Errorf("phase %s while the sidecar still runs, want Pending", w.plan.Status.Phase)
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	w.wantActions(t, "stop container s")
 	if w.plan.Status.Phase != spec.PhaseFailed || w.instance("web") != nil {
@@ -121,7 +121,7 @@ func idOf(w *world, name string, attempt int) string {
 			return id
 		}
 	}
-	w.t.Fatalf("no end of %s/%d", name, attempt)
+	w.t.Fatalf("no exit of %s/%d", name, attempt)
 	return ""
 }
 
@@ -194,7 +194,7 @@ func TestSidecarsStopInReverseOrderAfterRegularContainers(t *testing.T) {
 	w.after(time.Minute)
 	w.wantActions(t, "stop container web", "stop container z", "stop container s", "remove sandbox")
 	if want := []time.Duration{10 * time.Second, pod.MinGrace, pod.MinGrace}; !slices.Equal(w.grace, want) || !w.plan.Stopped {
-		t.Errorf("graces %v, want %v; stopped %v", w.grace, want, w.plan.Stopped)
+		t.Errorf("grace periods %v, want %v; stopped %v", w.grace, want, w.plan.Stopped)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 			for _, c := range w.w.Pod.Spec.InitContainers {
 				in := w.instance(c.Name)
 				if in != nil && held != "" && !initialized {
-					t.Fatalf("%s was started before %s let it", c.Name, held)
+					t.Fatalf("%s was started without waiting for %s", c.Name, held)
 				}
 				if in != nil && !in.Running && in.ExitCode == 0 {
 					completed[c.Name] = true
@@ -289,7 +289,7 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 		}
 		w.w.Stop = true
 		if w.after(10 * time.Minute); !w.plan.Stopped {
-			t.Fatalf("not stopped in the end: %v", w.actions)
+			t.Fatalf("the pod never stopped: %v", w.actions)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func heldCondition(w *world) string {
 }
 
 func TestLivenessFailureRestartsImmediatelyIfAllowedOrUnlimited(t *testing.T) {
-	for name, g := range map[string]pod.Limiter{"not guarded": {}, "allowed": {On: true, Allowed: true}, "allowed while others are held": {On: true, Allowed: true, Limiting: true}} {
+	for name, g := range map[string]pod.Limiter{"no restart limit": {}, "allowed": {On: true, Allowed: true}, "allowed while others are deferred": {On: true, Allowed: true, Limiting: true}} {
 		w := limited(t, g, spec.Liveness)
 		w.verdict("web", spec.Liveness, spec.ResultFailure)
 		w.step()
@@ -39,7 +39,7 @@ func TestLivenessFailureRestartsImmediatelyIfAllowedOrUnlimited(t *testing.T) {
 			t.Errorf("%s: %d starts, condition %q", name, len(w.starts), heldCondition(w))
 		}
 		if r := w.m.Restarts(); r.Last.IsZero() == g.On || g.On && (!r.Last.Equal(w.now) || r.Live) {
-			t.Errorf("%s: %+v is what is said of it", name, r)
+			t.Errorf("%s: restart report %+v", name, r)
 		}
 	}
 }
@@ -54,7 +54,7 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	}
 	row := w.plan.Probes[0]
 	if row.Kind != spec.Liveness || !row.Deferred || !row.ReportFirst || w.plan.Probes[1].Deferred || w.plan.Probes[1].ReportFirst {
-		t.Errorf("rows %+v, want liveness to be asked on", w.plan.Probes)
+		t.Errorf("rows %+v, want the liveness probe to keep running", w.plan.Probes)
 	}
 	if !w.plan.Status.Ready() {
 		t.Error("not ready though its readiness succeeds")
@@ -72,7 +72,7 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
 	w.step()
 	if w.plan.Status.Ready() {
-		t.Error("ready though its readiness fails: it acts all the same")
+		t.Error("ready although the readiness probe fails")
 	}
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
@@ -96,7 +96,7 @@ func TestDeferredRestartRunsOnceAllowed(t *testing.T) {
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
 	if r := w.m.Restarts(); !r.Last.Equal(at) || !r.Live {
-		t.Errorf("%+v, want it live since", r)
+		t.Errorf("%+v, want it marked as recovered", r)
 	}
 	w.restart()
 	w.step()
@@ -107,12 +107,12 @@ func TestDeferredRestartRunsOnceAllowed(t *testing.T) {
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	if r := w.m.Restarts(); r.DeferredSince.IsZero() || !r.Live || len(w.starts) != 2 {
-		t.Errorf("failing again: %+v, want it held; it was live since its restart", r)
+		t.Errorf("failing again: %+v, want deferred and recovered", r)
 	}
 	w.w.Limiter.Allowed = true
 	w.step()
 	if r := w.m.Restarts(); r.Live || !r.Last.Equal(w.now) {
-		t.Errorf("restarted once more: %+v, want that it was not live since", r)
+		t.Errorf("restarted again: %+v, want not recovered", r)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestRestartHeldConditionSurvivesAgentRestart(t *testing.T) {
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
 	if heldCondition(w) != "False " {
-		t.Errorf("when it succeeds the condition is %q", heldCondition(w))
+		t.Errorf("after a success the condition is %q", heldCondition(w))
 	}
 }
 
@@ -143,11 +143,11 @@ func TestRevokedPermitDoesNotCancelRestartInProgress(t *testing.T) {
 	w.w.Limiter.Allowed = false
 	w.now = w.now.Add(time.Second)
 	w.step()
-	if r := w.m.Restarts(); !r.DeferredSince.IsZero() || !r.Last.Equal(at) || len(w.held) != 1 {
-		t.Errorf("%+v, stops %v", r, w.held)
+	if r := w.m.Restarts(); !r.DeferredSince.IsZero() || !r.Last.Equal(at) || len(w.pending) != 1 {
+		t.Errorf("%+v, stops %v", r, w.pending)
 	}
 	w.hold = map[pod.ActionKind]bool{}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	if len(w.starts) != 2 {
 		t.Error("not started again")
@@ -156,10 +156,10 @@ func TestRevokedPermitDoesNotCancelRestartInProgress(t *testing.T) {
 
 func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	for name, end := range map[string]func(w *world){
-		"a crash":             func(w *world) { w.exit("web", 1) },
-		"a failing startup":   func(w *world) { w.verdict("web", spec.Startup, spec.ResultFailure) },
-		"a crash while held":  func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure); w.step(); w.exit("web", 1) },
-		"an end by a success": func(w *world) { w.exit("web", 0) },
+		"a crash":                func(w *world) { w.exit("web", 1) },
+		"a failing startup":      func(w *world) { w.verdict("web", spec.Startup, spec.ResultFailure) },
+		"a crash while deferred": func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure); w.step(); w.exit("web", 1) },
+		"a successful exit":      func(w *world) { w.exit("web", 0) },
 	} {
 		w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness, spec.Startup)
 		end(w)
@@ -174,7 +174,7 @@ func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, time.Second
 	w.step()
 	if !w.plan.Stopped || !w.m.Restarts().DeferredSince.IsZero() {
-		t.Errorf("deleted while held: stopped %v, %+v", w.plan.Stopped, w.m.Restarts())
+		t.Errorf("deleted while deferred: stopped %v, %+v", w.plan.Stopped, w.m.Restarts())
 	}
 }
 

@@ -71,7 +71,7 @@ func TestNeverPodFailsOnlyAfterItsContainersHaveEnded(t *testing.T) {
 			t.Fatalf("phase %s while the container runs", phase)
 		}
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if phase := w.after(time.Hour).Status.Phase; phase != spec.PhaseFailed || len(w.starts) != 1 {
 		t.Errorf("phase %s after %d starts", phase, len(w.starts))
 	}
@@ -88,11 +88,11 @@ func TestOrderlyEndCausesNoWarning(t *testing.T) {
 			}
 			w.step()
 			w.verdict("web", spec.Readiness, spec.ResultFailure)
-			w.finish(w.held[0])
+			w.finish(w.pending[0])
 			w.step()
 			w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // listed during the removal
 			w.step()
-			w.finish(w.held[1])
+			w.finish(w.pending[1])
 			if !w.step().Stopped || w.hasEvent("Warning") {
 				t.Errorf("%s, drain %v: stopped %v, events %q", policy, drain, w.plan.Stopped, w.events)
 			}

@@ -38,7 +38,7 @@ func TestPodComesUpInOrder(t *testing.T) {
 	wantEvent(t, w, "Normal Started log Container started")
 	n := w.statuses
 	if w.after(time.Hour); w.statuses != n {
-		t.Errorf("status changed %d times in a calm hour", w.statuses-n)
+		t.Errorf("the status changed %d times in an idle hour", w.statuses-n)
 	}
 }
 
@@ -64,8 +64,8 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 		"on failure, 1":                      {onePod(withPolicy(spec.RestartOnFailure)), 1, true, spec.PhaseRunning},
 		"never, 0":                           {onePod(withPolicy(spec.RestartNever)), 0, false, spec.PhaseSucceeded},
 		"never, 1":                           {onePod(withPolicy(spec.RestartNever)), 1, false, spec.PhaseFailed},
-		"own always beats never":             {onePod(withPolicy(spec.RestartNever), own(spec.RestartAlways)), 0, true, spec.PhaseRunning},
-		"own never beats always":             {onePod(own(spec.RestartNever)), 1, false, spec.PhaseFailed},
+		"container's Always overrides Never": {onePod(withPolicy(spec.RestartNever), own(spec.RestartAlways)), 0, true, spec.PhaseRunning},
+		"container's Never overrides Always": {onePod(own(spec.RestartNever)), 1, false, spec.PhaseFailed},
 		"rule In matches":                    {onePod(rules(true, 42)), 42, true, spec.PhaseRunning},
 		"rule In does not match":             {onePod(rules(true, 42)), 41, false, spec.PhaseFailed},
 		"rule NotIn matches":                 {onePod(rules(false, 0)), 3, true, spec.PhaseRunning},
@@ -84,7 +84,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 				t.Errorf("status after the restart: %+v", c)
 			}
 			if !tt.again && (c.Restarts != 0 || c.State.Terminated == nil || len(w.plan.Probes) != 0) {
-				t.Errorf("status after the end: %+v", c)
+				t.Errorf("status after the exit: %+v", c)
 			}
 			ready, want := condition(w.plan.Status, spec.ConditionReady), ""
 			switch tt.phase {
@@ -105,13 +105,13 @@ func TestPhaseWithSeveralContainers(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever)))
 	w.hold[pod.StartContainer] = true
 	w.step()
-	first := w.held[0]
+	first := w.pending[0]
 	w.finish(first)
 	w.step()
 	if w.plan.Status.Phase != spec.PhasePending {
 		t.Errorf("phase %s while b has never run, want Pending", w.plan.Status.Phase)
 	}
-	w.finish(w.held[1])
+	w.finish(w.pending[1])
 	w.exit("web", 0)
 	if w.step(); w.plan.Status.Phase != spec.PhaseRunning {
 		t.Errorf("phase %s while b runs, want Running", w.plan.Status.Phase)
@@ -215,13 +215,13 @@ func TestProbeKills(t *testing.T) {
 			"Normal Killing web Container web failed liveness probe, will be restarted", 60 * time.Second, true},
 		"startup, grace of the probe": {onePod(start, grace(spec.Startup, 5*time.Second)), spec.Startup, 143,
 			"Normal Killing web Container web failed startup probe, will be restarted", 5 * time.Second, true},
-		"grace has a floor": {onePod(live, grace(spec.Liveness, time.Second)), spec.Liveness, 143,
+		"minimum grace period": {onePod(live, grace(spec.Liveness, time.Second)), spec.Liveness, 143,
 			"Normal Killing web Container web failed liveness probe, will be restarted", 2 * time.Second, true},
 		"on failure, although it exits 0": {onePod(live, withPolicy(spec.RestartOnFailure)), spec.Liveness, 0,
 			"Normal Killing web Container web failed liveness probe, will be restarted", 30 * time.Second, true},
-		"never, another container stays": {onePod(live, withContainer("b"), withPolicy(spec.RestartNever)), spec.Liveness, 143,
+		"never, another container keeps running": {onePod(live, withContainer("b"), withPolicy(spec.RestartNever)), spec.Liveness, 143,
 			"Normal Killing web Container web failed liveness probe", 30 * time.Second, false},
-		"never, nothing stays": {onePod(live, grace(spec.Liveness, 60*time.Second), withPolicy(spec.RestartNever)), spec.Liveness, 143,
+		"never, no container remains": {onePod(live, grace(spec.Liveness, 60*time.Second), withPolicy(spec.RestartNever)), spec.Liveness, 143,
 			"Normal Killing web Stopping container web", 30 * time.Second, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -250,7 +250,7 @@ func TestBackoffUsesMonotonicClock(t *testing.T) {
 	w.exit("web", 1)
 	w.step()
 	if stamp := w.m.Checkpoint().Containers["web"].Backoff.Stamp; stamp.IsZero() || stamp == stamp.Round(0) {
-		t.Errorf("the restart was begun at %v, which is a time of day alone", stamp)
+		t.Errorf("the restart time %v has no monotonic clock reading", stamp)
 	}
 }
 
@@ -262,19 +262,19 @@ func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	w.step()
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	if w.step(); len(w.starts) != 2 {
-		t.Fatal("the first kill's restart waits")
+		t.Fatal("the restart after the first kill was delayed")
 	}
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	if w.step(); len(w.starts) != 2 {
-		t.Fatal("the second kill's restart does not wait")
+		t.Fatal("the restart after the second kill was not delayed")
 	}
 	w.restart()
 	w.step()
 	if w.plan.Status.Phase != spec.PhaseRunning {
-		t.Errorf("phase %s while a restart is owed", w.plan.Status.Phase)
+		t.Errorf("phase %s while a restart is pending", w.plan.Status.Phase)
 	}
 	if w.after(10 * time.Second); len(w.starts) != 3 {
-		t.Error("the restart that was owed was forgotten")
+		t.Error("the pending restart was lost")
 	}
 }
 
@@ -286,7 +286,7 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 	w.step()
 	w.m.Probe(pod.ProbeReport{Container: "web", Kind: spec.Liveness, Instance: old, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
 	if w.step(); len(w.grace) != 0 || w.hasEvent("Unhealthy") {
-		t.Errorf("killed for its predecessor: %v", w.events)
+		t.Errorf("killed because of the previous instance's verdict: %v", w.events)
 	}
 }
 
@@ -312,7 +312,7 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	check("failing liveness leaves readiness alone (7.5)", true, true)
 	w.hold[pod.StopContainer] = false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	check("a new instance inherits nothing (7.1.1)", false, false)
 	if got := w.plan.Status.Condition(spec.ConditionContainersReady); got.Reason != "ContainersNotReady" || got.Message != "containers with unready status: [web]" {
 		t.Errorf("ContainersReady %+v", got)
@@ -337,7 +337,7 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 		w.step()
 	}
 	if w.triggers != n {
-		t.Errorf("%d triggers without news", w.triggers-n)
+		t.Errorf("%d triggers without a change", w.triggers-n)
 	}
 	if w.after(31 * time.Second); w.triggers != n+1 {
 		t.Errorf("%d triggers in a minute, want 1", w.triggers-n)
@@ -348,7 +348,7 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
 	if w.step(); w.triggers != n+2 {
-		t.Error("the turn to Failure did not trigger (5.5.2)")
+		t.Error("the change to Failure did not trigger the probe (5.5.2)")
 	}
 }
 
@@ -364,20 +364,20 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	deleted.DeleteTime, deleted.DeleteGrace = w.now, 12*time.Second
 	w.w.Pod = &deleted
 	w.step()
-	if len(w.held) != 2 || !slices.Equal(w.grace, []time.Duration{12 * time.Second, 12 * time.Second}) {
-		t.Fatalf("held %v with grace %v, want both at once with 12s", w.held, w.grace)
+	if len(w.pending) != 2 || !slices.Equal(w.grace, []time.Duration{12 * time.Second, 12 * time.Second}) {
+		t.Fatalf("pending actions %v with grace %v, want two concurrent stops with 12s", w.pending, w.grace)
 	}
 	wantEvent(t, w, "Normal Killing web Stopping container web")
 	wantEvent(t, w, "Normal Killing b Stopping container b")
 	if len(w.plan.Probes) != 1 || w.plan.Probes[0].Kind != spec.Readiness {
-		t.Errorf("rows %+v, want readiness alone (10.1)", w.plan.Probes)
+		t.Errorf("rows %+v, want only readiness (10.1)", w.plan.Probes)
 	}
 	if !w.plan.Status.Ready() {
 		t.Error("deletion set Ready to False (10.2)")
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
 	if w.step(); w.plan.Status.Ready() {
-		t.Error("readiness is not followed during termination")
+		t.Error("readiness is not updated during termination")
 	}
 	shorter := deleted
 	shorter.DeleteGrace = 0
@@ -387,7 +387,7 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	}
 	w.hold[pod.StopContainer] = false
 	w.term = 0
-	for _, a := range w.held {
+	for _, a := range w.pending {
 		w.finish(a)
 	}
 	w.step()
@@ -440,7 +440,7 @@ func TestStopWaitsForAStartInFlight(t *testing.T) {
 		t.Fatal("stopped although a start is in flight")
 	}
 	w.hold[pod.StartContainer] = false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if w.step(); !w.plan.Stopped || len(w.grace) != 1 {
 		t.Errorf("stopped %v, stops %d; want the late instance stopped first", w.plan.Stopped, len(w.grace))
 	}
@@ -452,10 +452,10 @@ func TestStopWaitsForSandboxCreation(t *testing.T) {
 	w.step()
 	w.w.Stop = true
 	if w.step(); w.plan.Stopped {
-		t.Fatal("stopped although a sandbox is being made")
+		t.Fatal("stopped although a sandbox is being created")
 	}
 	w.hold[pod.EnsureSandbox] = false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if w.step(); !w.plan.Stopped || w.removed != 1 || len(w.starts) != 0 {
 		t.Errorf("stopped %v, removed %d, starts %d", w.plan.Stopped, w.removed, len(w.starts))
 	}
@@ -496,7 +496,7 @@ func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 func TestListedInstanceTerminatesIfItsStartFails(t *testing.T) {
 	w, before := listedWhileItStarts(t)
 	w.fail[pod.StartContainer], w.hold[pod.StartContainer] = pod.Result{Failure: pod.CannotStart, Text: "gone"}, false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.s.Instances = []pod.Instance{before}
 	w.step()
 	if c := w.status("web"); c.Restarts != 1 || c.Last.Terminated == nil || c.Last.Terminated.Reason != pod.ReasonStartError {
@@ -512,7 +512,7 @@ func TestInstanceMissingDuringStartIsNotLost(t *testing.T) {
 	w.s.Instances = []pod.Instance{before} // the start has failed, but Done has not been called yet
 	w.step()
 	w.fail[pod.StartContainer], w.hold[pod.StartContainer] = pod.Result{Failure: pod.CannotStart, Text: "gone"}, false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	if c := w.status("web"); c.Restarts != 1 || c.Last.Terminated == nil || c.Last.Terminated.Reason != pod.ReasonStartError {
 		t.Errorf("status %+v %+v", c, c.Last.Terminated)
@@ -541,9 +541,9 @@ func TestHangingStopRemovesSandbox(t *testing.T) {
 		t.Error("removed before the grace and its slack were over")
 	}
 	if w.after(2 * time.Second); w.removed != 1 {
-		t.Error("a hanging stop was waited for without end")
+		t.Error("the wait for a hanging stop did not time out")
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if w.step(); !w.plan.Stopped {
 		t.Error("not stopped")
 	}
@@ -554,7 +554,7 @@ func TestNoActionsWhileRuntimeStateIsUnknown(t *testing.T) {
 	w.s.Known = false
 	w.w.Stop = true
 	if w.step(); len(w.actions) != 0 || w.plan.Stopped {
-		t.Errorf("actions %v, stopped %v without facts", w.actions, w.plan.Stopped)
+		t.Errorf("actions %v, stopped %v while the runtime's state is unknown", w.actions, w.plan.Stopped)
 	}
 }
 
@@ -597,7 +597,7 @@ func TestFencedPodFromDiskMakesNoSandboxUntilAssigned(t *testing.T) {
 	w.s = pod.Observed{Known: true} // the machine was rebooted
 	w.actions = nil
 	if w.after(time.Hour); len(w.actions) != 0 || w.plan.Stopped {
-		t.Fatalf("%v from disk", w.actions)
+		t.Fatalf("actions %v after restoring the checkpoint", w.actions)
 	}
 	w.m.Reassigned()
 	if w.after(time.Minute); len(w.starts) != 2 {
@@ -654,7 +654,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
 	if w.step(); w.plan.Status.Ready() {
-		t.Error("a verdict after the restart is not believed")
+		t.Error("a verdict after the restart was ignored")
 	}
 	w.exit("web", 1)
 	w.after(time.Minute)
@@ -726,7 +726,7 @@ func TestStartFailures(t *testing.T) {
 				t.Errorf("not tried again within %v", tt.within)
 			}
 			if c := w.status("web"); c.State.Running == nil {
-				t.Errorf("status after the new try: %+v", c)
+				t.Errorf("status after the retry: %+v", c)
 			}
 		})
 	}
@@ -740,7 +740,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 		w.step()
 		tries++
 		if w.plan.Recheck.IsZero() {
-			t.Fatal("no new try is planned")
+			t.Fatal("no retry is planned")
 		}
 		w.now = w.plan.Recheck
 	}
@@ -749,7 +749,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 	}
 	wantEvent(t, w, "Warning FailedCreatePodSandBox  ensure sandbox: disk full")
 	if w.after(30 * time.Second); len(w.starts) != 1 {
-		t.Error("not made once it could be")
+		t.Error("the sandbox was not created after the error cleared")
 	}
 }
 
@@ -768,7 +768,7 @@ func TestReadinessGates(t *testing.T) {
 		t.Errorf("ContainersReady %+v", c)
 	}
 	if c := condition(w.plan.Status, "b.example/y"); c.Status != spec.ConditionFalse {
-		t.Error("the condition of others was not kept")
+		t.Error("an externally set condition was lost")
 	}
 }
 
@@ -784,7 +784,7 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	}
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
 	w.hold[pod.StartContainer] = false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	if c := condition(w.plan.Status, spec.ConditionReady); !c.TransitionTime.Equal(w.now) || c.Status != spec.ConditionTrue {
 		t.Errorf("Ready %+v, want it to change at %v", c, w.now)
@@ -817,7 +817,7 @@ func TestProbeEvents(t *testing.T) {
 	w.report("web", spec.Readiness, spec.OutcomeFailure, spec.ResultFailure, "refused")
 	w.step()
 	if w.hasEvent("Normal Healthy") {
-		t.Error("healthy before it was")
+		t.Error("the Healthy event came too early")
 	}
 	w.report("web", spec.Readiness, spec.OutcomeSuccess, spec.ResultSuccess, "")
 	w.step()
@@ -850,7 +850,7 @@ func TestBlockedPodMakesNoSandbox(t *testing.T) {
 	}
 	w.w.Blocked = false
 	if w.step(); len(w.starts) != 1 {
-		t.Error("not started once it was free")
+		t.Error("not started after it was unblocked")
 	}
 }
 
@@ -863,7 +863,7 @@ func TestCanceledDrainRestartsContainers(t *testing.T) {
 	w.step()
 	w.w.Stop = false
 	w.hold[pod.StopContainer] = false
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.after(time.Minute)
 	if w.plan.Stopped || w.status("web").State.Running == nil || len(w.starts) != 2 {
 		t.Errorf("stopped %v, status %+v", w.plan.Stopped, w.status("web"))
@@ -882,8 +882,8 @@ func TestEvictedPodFailsAfterItsContainersExit(t *testing.T) {
 	w.m.Evict(why)
 	w.m.Evict("another reason")
 	plan := w.step()
-	if plan.Status.Phase != spec.PhaseRunning || len(w.held) != 1 || w.held[0].Grace != pod.MinGrace {
-		t.Fatalf("phase %s, held %+v", plan.Status.Phase, w.held)
+	if plan.Status.Phase != spec.PhaseRunning || len(w.pending) != 1 || w.pending[0].Grace != pod.MinGrace {
+		t.Fatalf("phase %s, pending actions %+v", plan.Status.Phase, w.pending)
 	}
 	wantEvent(t, w, "Warning Evicted  "+why)
 	w.restart() // the restart loses pending actions but not the eviction
@@ -910,7 +910,7 @@ func TestEvictionWaitsForAStartInFlight(t *testing.T) {
 	if plan := w.step(); plan.Status.Phase != spec.PhasePending {
 		t.Fatalf("%s while a container is being started", plan.Status.Phase)
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if plan := w.after(time.Second); plan.Status.Phase != spec.PhaseFailed || w.instance("web").Running {
 		t.Errorf("%+v", plan.Status)
 	}

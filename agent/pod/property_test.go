@@ -139,7 +139,7 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 				step(11 * time.Minute)
 			}
 			if w.plan.Fenced && !w.m.Idle() {
-				t.Fatalf("an action is under way in a fenced pod")
+				t.Fatalf("an action is in flight in a fenced pod")
 			}
 			step(time.Duration(rapid.IntRange(0, 120).Draw(t, "seconds")) * time.Second)
 		}
@@ -147,7 +147,7 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 		w.fail = map[pod.ActionKind]pod.Result{}
 		w.w.Stop = true
 		if step(5 * time.Minute); !w.plan.Stopped {
-			t.Fatalf("not stopped in the end: %v", w.actions)
+			t.Fatalf("the pod never stopped: %v", w.actions)
 		}
 	})
 }

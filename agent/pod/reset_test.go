@@ -40,9 +40,9 @@ func TestRestartAllRerunsInitContainersInSameSandbox(t *testing.T) {
 	w.exit("web", 88)
 	w.step()
 	w.wantActions(t, "stop container side", "stop container b")
-	for _, a := range w.held {
+	for _, a := range w.pending {
 		if a.Grace != pod.MinGrace || a.PreStop {
-			t.Errorf("8.4 %s ends with grace %v, its hook %v; want the least and none", a.Container, a.Grace, a.PreStop)
+			t.Errorf("8.4 %s is stopped with grace %v, hook %v; want the minimum grace period and no hook", a.Container, a.Grace, a.PreStop)
 		}
 	}
 	wantEvent(t, w, "Normal Killing b killing")
@@ -51,21 +51,21 @@ func TestRestartAllRerunsInitContainersInSameSandbox(t *testing.T) {
 		t.Errorf("phase %s, condition %+v", w.plan.Status.Phase, restarting)
 	}
 	if s := w.status("web"); s.State.Waiting == nil || s.State.Waiting.Reason != "RestartingAllContainers" || s.Last.Terminated.ExitCode != 88 {
-		t.Errorf("web is told as %+v", s)
+		t.Errorf("web has status %+v", s)
 	}
 
 	w.hold = map[pod.ActionKind]bool{}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	w.wantActions(t) // no container starts until all old instances have exited
-	w.finish(w.held[1])
+	w.finish(w.pending[1])
 	w.step()
 	w.wantActions(t, "start container a")
 	if c := condition(w.plan.Status, spec.ConditionInitialized); c.Status != spec.ConditionTrue {
-		t.Errorf("what was initialized is not any more: %+v", c)
+		t.Errorf("the pod is no longer initialized: %+v", c)
 	}
 	if c := condition(w.plan.Status, "AllContainersRestarting"); c.Status != spec.ConditionFalse {
-		t.Errorf("it is over: %+v", c)
+		t.Errorf("condition after the restart: %+v, want False", c)
 	}
 	w.exit("a", 0)
 	w.step()
@@ -93,7 +93,7 @@ func TestRestartAllBacksOffOnlyTheTriggeringContainer(t *testing.T) {
 	w.wantActions(t, "ensure sandbox", "start container web", "start container b",
 		"stop container b", "start container web", "start container b", "stop container b", "start container b")
 	if s := w.status("web"); s.State.Waiting == nil || s.State.Waiting.Reason != "CrashLoopBackOff" {
-		t.Errorf("web is told as %+v", s.State)
+		t.Errorf("web has status %+v", s.State)
 	}
 	w.after(pod.BackoffFirst)
 	w.wantActions(t, "start container web")
@@ -135,7 +135,7 @@ func TestRestartAllIncludesStartInFlight(t *testing.T) {
 	w.step()
 	w.hold = map[pod.ActionKind]bool{}
 	w.actions = nil
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	w.step()
 	w.wantActions(t, "stop container b", "start container web", "start container b")
 }
@@ -193,7 +193,7 @@ func TestRestartAllKeepsInitOrderUnderRandomExits(t *testing.T) {
 		}
 		w.after(20 * time.Minute)
 		if a := w.instance("a"); rounds > 0 && !w.plan.Status.Phase.Final() && a.Attempt == 0 {
-			t.Fatalf("%d times all were to restart, the init container ran once", rounds)
+			t.Fatalf("RestartAllContainers was triggered %d times, but the init container ran only once", rounds)
 		}
 	})
 }

@@ -48,13 +48,13 @@ func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	w.hold[pod.StartContainer], w.hold[pod.StopContainer] = true, true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	if w.step(); w.status("web").Restarts != 0 {
-		t.Error("it rose with the kill")
+		t.Error("the restart count rose at the kill")
 	}
-	w.finish(w.held[0])
+	w.finish(w.pending[0])
 	if w.step(); w.status("web").Restarts != 0 {
-		t.Error("it rose with the end")
+		t.Error("the restart count rose at the exit")
 	}
-	w.finish(w.held[1])
+	w.finish(w.pending[1])
 	if w.step(); w.status("web").Restarts != 1 {
 		t.Errorf("%d restarts, want 1", w.status("web").Restarts)
 	}
@@ -101,8 +101,8 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.verdict("b", spec.Liveness, spec.ResultFailure)
-	if w.step(); len(w.held) != 2 {
-		t.Errorf("%d are being stopped, want both", len(w.held))
+	if w.step(); len(w.pending) != 2 {
+		t.Errorf("%d are being stopped, want both", len(w.pending))
 	}
 }
 
@@ -114,11 +114,11 @@ func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	deleted := *w.w.Pod
 	deleted.DeleteTime, deleted.DeleteGrace = w.now, time.Minute
 	w.w.Pod = &deleted
-	if w.step(); len(w.held) != 1 || w.held[0].Container != "web" {
-		t.Fatalf("being stopped: %v", w.held)
+	if w.step(); len(w.pending) != 1 || w.pending[0].Container != "web" {
+		t.Fatalf("being stopped: %v", w.pending)
 	}
-	w.finish(w.held[0])
-	if w.step(); len(w.held) != 2 || w.held[1].Container != "side" || !w.held[1].PreStop {
-		t.Errorf("being stopped: %+v", w.held[1:])
+	w.finish(w.pending[0])
+	if w.step(); len(w.pending) != 2 || w.pending[1].Container != "side" || !w.pending[1].PreStop {
+		t.Errorf("being stopped: %+v", w.pending[1:])
 	}
 }

@@ -32,8 +32,8 @@ type world struct {
 	// fail has the failure to return for the next action of a kind.
 	fail map[pod.ActionKind]pod.Result
 	// hold selects the kinds of action that stay pending. They are collected in held.
-	hold map[pod.ActionKind]bool
-	held []pod.Action
+	hold    map[pod.ActionKind]bool
+	pending []pod.Action
 	// term is the exit code after SIGTERM. If it is negative, containers ignore SIGTERM.
 	term    int32
 	removed int
@@ -105,7 +105,7 @@ func (w *world) step() pod.Plan {
 	w.t.Helper()
 	for i := 0; ; i++ {
 		if i > 50 {
-			w.t.Fatalf("the machine never rests: %v", w.actions)
+			w.t.Fatalf("the state machine does not settle: %v", w.actions)
 		}
 		w.s.Instances = slices.Clone(w.s.Instances)
 		w.plan = w.m.Decide(w.now, w.w, w.s)
@@ -125,7 +125,7 @@ func (w *world) step() pod.Plan {
 				w.grace = append(w.grace, a.Grace)
 			}
 			if w.hold[a.Kind] {
-				w.held = append(w.held, a)
+				w.pending = append(w.pending, a)
 				continue
 			}
 			w.finish(a)
@@ -239,7 +239,7 @@ func (w *world) restart() {
 		w.t.Fatalf("memory: %v", err)
 	}
 	w.m = pod.New(w.w.Pod, &mem, nil, true)
-	w.held = nil
+	w.pending = nil
 }
 
 func (w *world) hasEvent(part string) bool {

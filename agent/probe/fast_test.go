@@ -73,14 +73,14 @@ func TestFastPathNeedsIPAddress(t *testing.T) {
 	quick("a connection", &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Finished)
 	quick("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotStarted)
 	quick("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotStarted)
-	quick("a name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
-	quick("a header of the connection's own", get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotStarted)
+	quick("a host name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
+	quick("a connection header", get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotStarted)
 	quick("a port that is not declared", get(port, func(h *spec.HTTPAction) { h.Port = spec.PortRef{Name: "none"} }), NotStarted)
 	quick("gRPC", check("127.0.0.1", port, "", time.Second), NotStarted)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, got := a.Begin(ended, get(port, nil), newResultRecorder()); got != NotStarted {
-		t.Errorf("after the end: %v", got)
+		t.Errorf("after cancellation: %v", got)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestRequestSentByFastPathMatchesNetHTTP(t *testing.T) {
 		}
 		req, err := request(t.Context(), q.Probe.HTTP, q.Address, int(to.Port()))
 		if err != nil {
-			t.Fatalf("it can not be asked: %v", err)
+			t.Fatalf("invalid request: %v", err)
 		}
 		if want, _ := serialize(req); string(q.appendRequest(nil, to)) != string(want) {
 			t.Errorf("%q, want %q", q.appendRequest(nil, to), want)
@@ -126,7 +126,7 @@ func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 			if result, begun := a.Begin(t.Context(), q, d); begun == Finished {
 				d.Done(result)
 			} else if begun == NotStarted {
-				t.Fatal("it was not begun")
+				t.Fatal("the attempt did not start")
 			}
 			dones = append(dones, d)
 		}
@@ -143,7 +143,7 @@ func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 		for i, d := range dones {
 			d.mu.Lock()
 			if len(d.answers) != 1 {
-				t.Errorf("%d was answered %d times", i, len(d.answers))
+				t.Errorf("attempt %d completed %d times", i, len(d.answers))
 			}
 			d.mu.Unlock()
 		}
@@ -151,7 +151,7 @@ func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 	a.poller.mu.Lock()
 	defer a.poller.mu.Unlock()
 	if a.poller.count != 0 || len(a.poller.slots) > 300 {
-		t.Errorf("%d wait, %d places", a.poller.count, len(a.poller.slots))
+		t.Errorf("the poller has %d pending attempts and %d slots", a.poller.count, len(a.poller.slots))
 	}
 }
 
@@ -252,12 +252,12 @@ func TestSelfConnectionIsDetected(t *testing.T) {
 	c := &conn{socket: socket{fd: fd}}
 	c.to, _ = q.target()
 	if !c.selfConnected() {
-		t.Error("it takes itself for its peer")
+		t.Error("a self-connection was not detected")
 	}
 	q.Address = "127.0.0.2"
 	c.to, _ = q.target()
 	if c.selfConnected() {
-		t.Error("it takes another for itself")
+		t.Error("a normal connection was taken for a self-connection")
 	}
 }
 

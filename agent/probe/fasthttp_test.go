@@ -84,9 +84,9 @@ const enough = 10 * time.Second
 // reusing is shared between tests, so that the fast path also runs on reused sockets.
 var reusing = New(nil)
 
-// both runs an attempt on the fast and the standard path and requires equal results. If either may have timed out under load, it
+// attemptOnBothPaths runs an attempt on the fast and the standard path and requires equal results. If either may have timed out under load, it
 // retries with a longer timeout.
-func both(t testing.TB, q *Request) Result {
+func attemptOnBothPaths(t testing.TB, q *Request) Result {
 	t.Helper()
 	exact := New(nil)
 	exact.noFastPath = true
@@ -166,7 +166,7 @@ func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
 					if ending == hangs {
 						q.Probe.Timeout = 300 * time.Millisecond
 					}
-					both(t, q)
+					attemptOnBothPaths(t, q)
 				})
 			}
 		}
@@ -183,7 +183,7 @@ func FuzzBothWaysOfAnHTTPAttemptAgree(f *testing.F) {
 			return
 		}
 		q := get(rawServer(t, result, splits, int(ending)%2), nil) // hanging servers are too slow for fuzzing
-		both(t, q)
+		attemptOnBothPaths(t, q)
 	})
 }
 
@@ -197,10 +197,10 @@ func TestBothPathsReportDialErrorsAlike(t *testing.T) {
 	tcp := func(port int32, address string) *Request {
 		return &Request{Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address}
 	}
-	if a := both(t, tcp(refused, "127.0.0.1")); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: connect: connection refused", refused) {
+	if a := attemptOnBothPaths(t, tcp(refused, "127.0.0.1")); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: connect: connection refused", refused) {
 		t.Errorf("TCP refused: %v", a)
 	}
-	if a := both(t, get(refused, nil)); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "connect: connection refused") {
+	if a := attemptOnBothPaths(t, get(refused, nil)); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "connect: connection refused") {
 		t.Errorf("refused: %v", a)
 	}
 	// Connects hang when the accept queue is full.
@@ -225,26 +225,26 @@ func TestBothPathsReportDialErrorsAlike(t *testing.T) {
 	}
 	q := get(int32(port), nil)
 	q.Probe.Timeout = 200 * time.Millisecond
-	if a := both(t, q); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "context deadline exceeded") {
+	if a := attemptOnBothPaths(t, q); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "context deadline exceeded") {
 		t.Errorf("full: %v", a)
 	}
 	q = tcp(int32(port), "127.0.0.1")
 	q.Probe.Timeout = 200 * time.Millisecond
-	if a := both(t, q); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: i/o timeout", port) {
+	if a := attemptOnBothPaths(t, q); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: i/o timeout", port) {
 		t.Errorf("TCP full: %v", a)
 	}
 	if v6, err := net.Listen("tcp", "[::1]:0"); err == nil {
 		v6.Close()
 		q := get(int32(v6.Addr().(*net.TCPAddr).Port), nil)
 		q.Address = "::1"
-		both(t, q)
-		both(t, tcp(q.Probe.HTTP.Port.Number, "::1"))
+		attemptOnBothPaths(t, q)
+		attemptOnBothPaths(t, tcp(q.Probe.HTTP.Port.Number, "::1"))
 	}
 	q = get(port32(t), nil)
 	q.Address = "not-a-name.invalid"
 	q.Probe.Timeout = 3 * time.Second
 	if a := New(nil).Attempt(t.Context(), q); a.Outcome != spec.OutcomeFailure {
-		t.Errorf("a name: %v", a)
+		t.Errorf("with a host name: %v", a)
 	}
 }
 
@@ -290,16 +290,16 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	select {
 	case a := <-done:
 		if a.Outcome == spec.OutcomeSuccess {
-			t.Errorf("it came to %v", a)
+			t.Errorf("got %v", a)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("it goes on without its context")
+		t.Fatal("the attempt continues after cancellation")
 	}
 	if _, ok := address("fe80::1%lo", 80); ok {
-		t.Error("an address with a zone is dialed as one without")
+		t.Error("the zone of an address was ignored")
 	}
 	if a, ok := address("::ffff:127.0.0.1", 80); !ok || a.Addr() != netip.MustParseAddr("127.0.0.1") {
-		t.Errorf("an IPv4 address in IPv6 is %v", a)
+		t.Errorf("an IPv4-mapped IPv6 address became %v", a)
 	}
 }
 

@@ -73,20 +73,20 @@ func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
 		want    spec.Outcome
 		output  string
 	}{
-		"3.5 serving":             {answering(healthpb.HealthCheckResponse_SERVING), "", spec.OutcomeSuccess, "service healthy"},
-		"3.5 not serving":         {answering(healthpb.HealthCheckResponse_NOT_SERVING), "", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
-		"3.5 unknown":             {answering(healthpb.HealthCheckResponse_UNKNOWN), "", spec.OutcomeFailure, `service unhealthy (responded with "UNKNOWN")`},
-		"3.5 a status to come":    {answering(7), "", spec.OutcomeFailure, `service unhealthy (responded with "7")`},
-		"3.5 the whole server":    {known, "", spec.OutcomeSuccess, "service healthy"},
-		"3.5 one of its services": {known, "db", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
-		"3.5 a service it does not know": {known, "web", spec.OutcomeFailure,
+		"3.5 serving":           {answering(healthpb.HealthCheckResponse_SERVING), "", spec.OutcomeSuccess, "service healthy"},
+		"3.5 not serving":       {answering(healthpb.HealthCheckResponse_NOT_SERVING), "", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
+		"3.5 unknown":           {answering(healthpb.HealthCheckResponse_UNKNOWN), "", spec.OutcomeFailure, `service unhealthy (responded with "UNKNOWN")`},
+		"3.5 an unknown status": {answering(7), "", spec.OutcomeFailure, `service unhealthy (responded with "7")`},
+		"3.5 the whole server":  {known, "", spec.OutcomeSuccess, "service healthy"},
+		"3.5 a named service":   {known, "db", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
+		"3.5 an unknown service": {known, "web", spec.OutcomeFailure,
 			"error: health rpc probe failed: rpc error: code = NotFound desc = unknown service"},
 		"3.5 no health service": {nil, "", spec.OutcomeFailure,
 			"error: this server does not implement the grpc health protocol (grpc.health.v1.Health): unknown service grpc.health.v1.Health"},
-		"3.5 it refuses": {refusing(codes.PermissionDenied, "no"), "", spec.OutcomeFailure,
+		"3.5 permission denied": {refusing(codes.PermissionDenied, "no"), "", spec.OutcomeFailure,
 			"error: health rpc probe failed: rpc error: code = PermissionDenied desc = no"},
-		"3.5 it has no time": {refusing(codes.DeadlineExceeded, "late"), "", spec.OutcomeFailure, "timeout: health rpc did not complete within 5s"},
-		"what it says is cut": {refusing(codes.Internal, strings.Repeat("x", 2*MaxOutput)), "", spec.OutcomeFailure,
+		"3.5 deadline exceeded": {refusing(codes.DeadlineExceeded, "late"), "", spec.OutcomeFailure, "timeout: health rpc did not complete within 5s"},
+		"a long error is truncated": {refusing(codes.Internal, strings.Repeat("x", 2*MaxOutput)), "", spec.OutcomeFailure,
 			("error: health rpc probe failed: rpc error: code = Internal desc = " + strings.Repeat("x", MaxOutput))[:MaxOutput]},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -124,7 +124,7 @@ func TestGRPCProbeSendsOnlyServiceName(t *testing.T) {
 	}
 	agent := md.Get("user-agent")
 	if asked.GetService() != "muster.v1.Web" || len(agent) != 1 || agent[0] != UserAgent+" grpc-go/"+grpc.Version {
-		t.Errorf("asked %v by %q", asked, agent)
+		t.Errorf("request %v from user agent %q", asked, agent)
 	}
 	for key := range md {
 		if key != "user-agent" && key != "content-type" && key != ":authority" && key != "grpc-accept-encoding" {
@@ -155,16 +155,16 @@ func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
 		// waits is set if the attempt only ends at the timeout.
 		waits bool
 	}{
-		"3.5.1 refused: at once, which differs": {port: closedPort},
-		"3.5 another protocol":                  {port: notGRPC("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")},
-		"3.5 closed without a word":             {port: notGRPC("")},
+		"3.5.1 a refused connection fails immediately, unlike in the kubelet": {port: closedPort},
+		"3.5 another protocol":          {port: notGRPC("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")},
+		"3.5 closed without a response": {port: notGRPC("")},
 		"3.5 a server with TLS": {port: func(t *testing.T) int32 {
 			srv := httptest.NewTLSServer(http.NotFoundHandler())
 			t.Cleanup(srv.Close)
 			cert := grpc.Creds(credentials.NewTLS(&tls.Config{Certificates: srv.TLS.Certificates}))
 			return serveGRPC(t, "127.0.0.1", answering(healthpb.HealthCheckResponse_SERVING), cert)
 		}},
-		"3.5 a server that says nothing": {waits: true, port: func(t *testing.T) int32 {
+		"3.5 a silent server": {waits: true, port: func(t *testing.T) int32 {
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
@@ -188,7 +188,7 @@ func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
 				t.Errorf("after %v, want %v to %v", took, lo, hi)
 			}
 			if !tc.waits && took >= timeout {
-				t.Errorf("after %v, want it at once", took)
+				t.Errorf("returned after %v, want immediately", took)
 			}
 		})
 	}
@@ -230,7 +230,7 @@ func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	select {
 	case <-gone:
 	case <-time.After(10 * time.Second):
-		t.Error("the connection is kept")
+		t.Error("the connection was not closed")
 	}
 }
 

@@ -27,16 +27,16 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 		want   spec.Outcome
 		output string
 	}{
-		"3.2.2 exit 0":                    {[]string{"sh", "-c", "echo err >&2; echo out"}, spec.OutcomeSuccess, "out\nerr\n"},
-		"3.2.2 exit 3":                    {[]string{"sh", "-c", "echo bad; exit 3"}, spec.OutcomeFailure, "bad\n"},
-		"3.2.2 death by signal":           {[]string{"sh", "-c", "kill -9 $$"}, spec.OutcomeFailure, ""},
-		"3.2.4 missing binary":            {[]string{"no-such-program"}, spec.OutcomeErrored, "no-such-program: cannot start: executable file not found in $PATH"},
-		"3.2.4 missing file":              {[]string{"/no/such"}, spec.OutcomeErrored, "/no/such: cannot start: fork/exec /no/such: no such file or directory"},
-		"3.2.3 output is cut":             {[]string{"sh", "-c", "head -c 20000 /dev/zero | tr '\\0' x"}, spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
-		"3.2.5 a child holds the pipe":    {[]string{"sh", "-c", "sleep 30 & echo bad; exit 1"}, spec.OutcomeFailure, "bad\n"},
-		"its own environment, and PATH":   {[]string{"healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},
-		"relative to its own directory":   {[]string{"./healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},
-		"nothing to read from the caller": {[]string{"cat"}, spec.OutcomeSuccess, ""},
+		"3.2.2 exit 0":                      {[]string{"sh", "-c", "echo err >&2; echo out"}, spec.OutcomeSuccess, "out\nerr\n"},
+		"3.2.2 exit 3":                      {[]string{"sh", "-c", "echo bad; exit 3"}, spec.OutcomeFailure, "bad\n"},
+		"3.2.2 death by signal":             {[]string{"sh", "-c", "kill -9 $$"}, spec.OutcomeFailure, ""},
+		"3.2.4 missing binary":              {[]string{"no-such-program"}, spec.OutcomeErrored, "no-such-program: cannot start: executable file not found in $PATH"},
+		"3.2.4 missing file":                {[]string{"/no/such"}, spec.OutcomeErrored, "/no/such: cannot start: fork/exec /no/such: no such file or directory"},
+		"3.2.3 output is truncated":         {[]string{"sh", "-c", "head -c 20000 /dev/zero | tr '\\0' x"}, spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
+		"3.2.5 a child holds the pipe":      {[]string{"sh", "-c", "sleep 30 & echo bad; exit 1"}, spec.OutcomeFailure, "bad\n"},
+		"custom environment and PATH":       {[]string{"healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},
+		"relative to the working directory": {[]string{"./healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},
+		"empty stdin":                       {[]string{"cat"}, spec.OutcomeSuccess, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -62,18 +62,18 @@ func TestLocalTimeoutKillsProcessGroup(t *testing.T) {
 		}
 		pid, _ := os.ReadFile(file) // the file may not exist yet
 		if child = strings.TrimSpace(string(pid)); child == "" && timeout > 10*time.Second {
-			t.Fatal("it starts nothing")
+			t.Fatal("the command started no child")
 		}
 	}
-	for end := time.Now().Add(10 * time.Second); lives(child); <-time.After(5 * time.Millisecond) {
+	for end := time.Now().Add(10 * time.Second); isAlive(child); <-time.After(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("what it started goes on")
+			t.Fatal("the command's child is still running")
 		}
 	}
 }
 
-// lives reports whether a process exists and is not a zombie.
-func lives(pid string) bool {
+// isAlive reports whether a process exists and is not a zombie.
+func isAlive(pid string) bool {
 	stat, err := os.ReadFile("/proc/" + pid + "/stat")
 	if err != nil {
 		return false

@@ -39,7 +39,7 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 		"3.2.2 time-out":               {fakeExec{err: fmt.Errorf("exec: %w", container.ErrTimeout)}, spec.OutcomeFailure, `command timed out: "cat /x" timed out after 1s`},
 		"3.2.4 missing binary":         {fakeExec{err: fmt.Errorf("cat: %w", container.ErrCannotStart)}, spec.OutcomeErrored, "cat: cannot start"},
 		"3.2.2 the runtime has failed": {fakeExec{err: errors.New("no answer")}, spec.OutcomeErrored, "no answer"},
-		"3.2.3 output is cut":          {fakeExec{res: container.ExecResult{Stdout: make([]byte, MaxOutput), Stderr: []byte("more")}}, spec.OutcomeSuccess, strings.Repeat("\x00", MaxOutput)},
+		"3.2.3 output is truncated":    {fakeExec{res: container.ExecResult{Stdout: make([]byte, MaxOutput), Stderr: []byte("more")}}, spec.OutcomeSuccess, strings.Repeat("\x00", MaxOutput)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"cat", "/x"}}}, Timeout: time.Second}
@@ -48,7 +48,7 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 				t.Errorf("got %v %q, want %v %q", got.Outcome, got.Output, tc.want, tc.output)
 			}
 			if tc.exec.got.Timeout != time.Second {
-				t.Errorf("time-out of the command: %v, want 1 s", tc.exec.got.Timeout)
+				t.Errorf("timeout of the command: %v, want 1 s", tc.exec.got.Timeout)
 			}
 		})
 	}
@@ -104,16 +104,16 @@ func TestHTTPResponsesAreJudgedByStatus(t *testing.T) {
 		want   spec.Outcome
 		output string
 	}{
-		"3.3.8 200":                   {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", spec.OutcomeSuccess, "hi"},
-		"3.3.8 299":                   {"HTTP/1.1 299 X\r\n\r\n", spec.OutcomeSuccess, ""},
-		"3.3.8 404":                   {"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\nsecret", spec.OutcomeFailure, "HTTP probe failed with statuscode: 404"},
-		"3.3.8 500":                   {"HTTP/1.1 500 X\r\n\r\n", spec.OutcomeFailure, "HTTP probe failed with statuscode: 500"},
-		"3.3.7 304":                   {"HTTP/1.1 304 X\r\n\r\n", spec.OutcomeWarning, "Probe terminated redirects, Response body: "},
-		"3.3.7 another host":          {"HTTP/1.1 302 X\r\nLocation: http://elsewhere.test/\r\nContent-Length: 2\r\n\r\ngo", spec.OutcomeWarning, "Probe terminated redirects, Response body: go"},
-		"3.3.9 more than is read":     {"HTTP/1.1 200 OK\r\n\r\n" + strings.Repeat("x", 2*MaxOutput), spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
-		"3.3.8 nothing":               {"", spec.OutcomeFailure, "EOF"},
-		"3.3.8 no HTTP":               {"220 ready\r\n\r\n", spec.OutcomeFailure, "malformed HTTP"},
-		"3.3.10 a body that is short": {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi", spec.OutcomeFailure, "reading the body"},
+		"3.3.8 200":                        {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", spec.OutcomeSuccess, "hi"},
+		"3.3.8 299":                        {"HTTP/1.1 299 X\r\n\r\n", spec.OutcomeSuccess, ""},
+		"3.3.8 404":                        {"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\nsecret", spec.OutcomeFailure, "HTTP probe failed with statuscode: 404"},
+		"3.3.8 500":                        {"HTTP/1.1 500 X\r\n\r\n", spec.OutcomeFailure, "HTTP probe failed with statuscode: 500"},
+		"3.3.7 304":                        {"HTTP/1.1 304 X\r\n\r\n", spec.OutcomeWarning, "Probe terminated redirects, Response body: "},
+		"3.3.7 another host":               {"HTTP/1.1 302 X\r\nLocation: http://elsewhere.test/\r\nContent-Length: 2\r\n\r\ngo", spec.OutcomeWarning, "Probe terminated redirects, Response body: go"},
+		"3.3.9 a body over the read limit": {"HTTP/1.1 200 OK\r\n\r\n" + strings.Repeat("x", 2*MaxOutput), spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
+		"3.3.8 nothing":                    {"", spec.OutcomeFailure, "EOF"},
+		"3.3.8 no HTTP":                    {"220 ready\r\n\r\n", spec.OutcomeFailure, "malformed HTTP"},
+		"3.3.10 a truncated body":          {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi", spec.OutcomeFailure, "reading the body"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, tc.result) })
@@ -152,8 +152,8 @@ func TestSentRequestMatchesKubelet(t *testing.T) {
 		change func(*spec.HTTPAction)
 		want   string
 	}{
-		"3.3.2 nothing given": {nil, "GET / HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\nUser-Agent: kube-probe/1.37\r\nAccept: */*\r\nConnection: close\r\n\r\n"},
-		"3.3.2 own headers": {
+		"3.3.2 default headers": {nil, "GET / HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\nUser-Agent: kube-probe/1.37\r\nAccept: */*\r\nConnection: close\r\n\r\n"},
+		"3.3.2 custom headers": {
 			func(a *spec.HTTPAction) {
 				a.Headers = []spec.Header{{Name: "host", Value: "web"}, {Name: "Host", Value: "not this"}, {Name: "x-a", Value: "1"}, {Name: "x-a", Value: "2"}, {Name: "User-Agent", Value: ""}, {Name: "Accept", Value: ""}}
 			},
@@ -162,7 +162,7 @@ func TestSentRequestMatchesKubelet(t *testing.T) {
 		"3.3.1 path with a query":                    {func(a *spec.HTTPAction) { a.Path = "/a?x=1" }, "GET /a?x=1 HTTP/1.1\r\n"},
 		"3.3.1 path without a slash":                 {func(a *spec.HTTPAction) { a.Path = "healthz" }, "GET /healthz HTTP/1.1\r\n"},
 		"3.3.1 an absolute URL keeps path and query": {func(a *spec.HTTPAction) { a.Path = "http://other/a?b=c" }, "GET /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\n"},
-		"3.3.1 a path that is no URL":                {func(a *spec.HTTPAction) { a.Path = "/%zz" }, "GET /%25zz HTTP/1.1\r\n"},
+		"3.3.1 a path that is not a valid URL":       {func(a *spec.HTTPAction) { a.Path = "/%zz" }, "GET /%25zz HTTP/1.1\r\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			requests := make(chan string, 1)
@@ -250,7 +250,7 @@ func TestCleartextHTTP2IsUsedOnlyIfConfigured(t *testing.T) {
 		t.Errorf("a hook: %v", err)
 	}
 	if got := New(nil).Attempt(t.Context(), get(port, nil)); got.Outcome != spec.OutcomeFailure {
-		t.Errorf("3.3.4 without being asked: %v %q", got.Outcome, got.Output)
+		t.Errorf("3.3.4 with the default protocol: %v %q", got.Outcome, got.Output)
 	}
 	old := serve(t, func(c net.Conn, _ string) { fmt.Fprint(c, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") })
 	if got := New(nil).Attempt(t.Context(), get(old, asked)); got.Outcome != spec.OutcomeFailure {

@@ -51,7 +51,7 @@ func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	} {
 		New(nil).Attempt(t.Context(), &Request{Address: "127.0.0.2", Probe: &spec.Probe{Handler: tc.handler, Timeout: enough}})
 		if got := <-asked; got != tc.want {
-			t.Errorf("%s: %s was asked, want %s", name, got, tc.want)
+			t.Errorf("%s: probed %s, want %s", name, got, tc.want)
 		}
 		for len(asked) > 0 { // a second connection of the same attempt
 			<-asked
@@ -74,11 +74,11 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 		// halfClose makes the server shut down its write side after the response and keep reading.
 		halfClose bool
 	}{
-		"http, half closed":   {get(port, nil), false, true},
-		"tcp, the quick way":  {tcp, false, false},
-		"tcp, net":            {tcp, true, false},
-		"http, the quick way": {get(port, nil), false, false},
-		"http, net/http":      {get(port, nil), true, false},
+		"http, half closed": {get(port, nil), false, true},
+		"tcp, fast path":    {tcp, false, false},
+		"tcp, net":          {tcp, true, false},
+		"http, fast path":   {get(port, nil), false, false},
+		"http, net/http":    {get(port, nil), true, false},
 	} {
 		a, result := New(nil), make(chan Result, 1)
 		a.noFastPath = tc.exact
@@ -105,7 +105,7 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 			t.Errorf("%s: %+v", name, got)
 		}
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-			t.Errorf("%s: the server read %v, want the end of the connection", name, err)
+			t.Errorf("%s: the server read %v, want EOF", name, err)
 		}
 		c.Close()
 	}
@@ -118,7 +118,7 @@ func TestProbesIgnoreProxySettings(t *testing.T) {
 		t.Setenv(name, fmt.Sprintf("http://127.0.0.1:%d", proxy))
 	}
 	// The target is unreachable, so success would mean that the proxy was used. It is not loopback, which always bypasses proxies.
-	for name, exact := range map[string]bool{"3.3.5 the quick way": false, "3.3.5 net/http": true} {
+	for name, exact := range map[string]bool{"3.3.5 fast path": false, "3.3.5 net/http": true} {
 		a := New(nil)
 		a.noFastPath = exact
 		q := get(closedPort(t), func(a *spec.HTTPAction) { a.Host = "0.0.0.0" })

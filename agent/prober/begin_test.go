@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// beginner fakes Config.Begin and Config.Attempt. The address in the request selects the behavior.
-type beginner struct {
+// fakeAttempter fakes Config.Begin and Config.Attempt. The address in the request selects the behavior.
+type fakeAttempter struct {
 	mu    sync.Mutex
 	asked map[string]int
 	begun map[*probe.Request]int
 }
 
-func (b *beginner) begin(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress) {
+func (b *fakeAttempter) begin(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.begun[q]++
@@ -47,7 +47,7 @@ func (b *beginner) begin(ctx context.Context, q *probe.Request, done probe.Callb
 	return probe.Result{}, probe.NotStarted
 }
 
-func (b *beginner) attempt(_ context.Context, q *probe.Request) probe.Result {
+func (b *fakeAttempter) attempt(_ context.Context, q *probe.Request) probe.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.asked[q.Address]++
@@ -55,7 +55,7 @@ func (b *beginner) attempt(_ context.Context, q *probe.Request) probe.Result {
 }
 
 func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
-	b := &beginner{asked: map[string]int{}, begun: map[*probe.Request]int{}}
+	b := &fakeAttempter{asked: map[string]int{}, begun: map[*probe.Request]int{}}
 	attempts := map[string][]spec.Attempt{}
 	var ended time.Duration
 	synctest.Test(t, func(t *testing.T) {
@@ -90,10 +90,10 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 	}
 	// Only errored and unsupported attempts fall back to Attempt. An attempt that ends after shutdown is not reported.
 	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) || len(b.asked) != 2 || len(attempts["never"]) != 0 {
-		t.Errorf("asked %v, never %v", b.asked, attempts["never"])
+		t.Errorf("attempted %v, never attempted %v", b.asked, attempts["never"])
 	}
 	if ended != 96*time.Second {
-		t.Errorf("it returned after %v, want once nothing is under way", ended)
+		t.Errorf("Run returned after %v, want it to wait for all attempts", ended)
 	}
 	var again []int
 	for q, n := range b.begun {
@@ -102,7 +102,7 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 		}
 	}
 	if len(again) != 5 || slices.Min(again) < 9 {
-		t.Errorf("questions were asked %v times: each row has one", again)
+		t.Errorf("requests were used %v times, want one reused request per row", again)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 			time.Sleep(time.Minute)
 			mu.Lock()
 			if q := asked[len(asked)-1]; q.Address != row.Address || q.Instance != row.Instance || len(q.Ports) != len(row.Ports) || q.Probe != row.Probe {
-				t.Errorf("asked %+v, want %+v", q, row)
+				t.Errorf("requested %+v, want %+v", q, row)
 			}
 			mu.Unlock()
 		}

@@ -16,13 +16,13 @@ import (
 // Protobuf rejects invalid UTF-8, so such output would break every session.
 func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{
-		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é", "nothing but binary": strings.Repeat("\xffa", maxOutput),
+		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é", "only binary data": strings.Repeat("\xffa", maxOutput),
 	} {
 		t.Run(name, func(t *testing.T) {
 			attempt := func(context.Context, *probe.Request) probe.Result {
 				return probe.Result{Outcome: spec.OutcomeErrored, Output: output, CPU: -1}
 			}
-			r := probing(t, time.Second, attempt, func(r *recorder) { r.Set(live("p", time.Second)) })
+			r := probing(t, time.Second, attempt, func(r *recorder) { r.Set(livenessRow("p", time.Second)) })
 			last := r.states[len(r.states)-1]
 			for _, s := range []string{r.reports[0].Output, last.Last.Output, last.ErroredReason} {
 				if !utf8.ValidString(s) || s == "" || len(s) > maxOutput {
@@ -37,7 +37,7 @@ func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 		case !utf8.ValidString(got) || len(got) > maxOutput:
 			t.Errorf("%q", got)
 		case utf8.ValidString(in) && !strings.HasPrefix(in, got):
-			t.Errorf("%q is no beginning of %q", got, in)
+			t.Errorf("%q is not a prefix of %q", got, in)
 		}
 	})
 }

@@ -44,7 +44,7 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	}{
 		"less than a tenth of the period": {50, 999 * time.Millisecond, 10 * time.Second},
 		"less than 500 ms":                {50, 499 * time.Millisecond, time.Second},
-		"before its time":                 {50, -time.Hour, time.Second},
+		"early":                           {50, -time.Hour, time.Second},
 	} {
 		o = overload{}
 		for range 40 {
@@ -106,7 +106,7 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 		least, most = min(least, n), max(most, n)
 	}
 	if failed != 0 || len(asked) != rows || most-least > 2 || most > 45 {
-		t.Errorf("%d failed; %d rows were asked %d to %d times", failed, len(asked), least, most)
+		t.Errorf("%d failed; %d rows were probed %d to %d times", failed, len(asked), least, most)
 	}
 	if len(unread) != 1 || !unread[0].Overloaded || unread[0].Late < 3 {
 		t.Errorf("told %+v", unread)

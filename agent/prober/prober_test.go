@@ -82,7 +82,7 @@ func hanging(ctx context.Context, q *probe.Request) probe.Result {
 	return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 }
 
-func live(name string, period time.Duration) Row {
+func livenessRow(name string, period time.Duration) Row {
 	return Row{
 		ID: spec.ProbeID{PodUID: name, Container: "c", Kind: spec.Liveness}, Instance: "a", Running: true, Started: true, StartedAt: time.Now(),
 		Probe: &spec.Probe{Period: period, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3},
@@ -90,14 +90,14 @@ func live(name string, period time.Duration) Row {
 }
 
 func TestHangingProbeFailsAfterThreshold(t *testing.T) {
-	r := probing(t, time.Minute, hanging, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
+	r := probing(t, time.Minute, hanging, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
 	for i, rep := range r.reports {
 		if rep.Verdict == spec.ResultFailure {
 			if at := r.reported[i]; at < 21*time.Second || at > 21*time.Second+MaxSlot {
-				t.Errorf("failed after %v, want 21 s to a slot more", at)
+				t.Errorf("failed after %v, want 21 s plus at most one slot", at)
 			}
 			if n := len(r.starts[rep.ID]); n != 3 {
-				t.Errorf("%d attempts, want 3: a failing liveness probe is on hold", n)
+				t.Errorf("%d attempts, want 3: a failed liveness probe pauses", n)
 			}
 			return
 		}
@@ -108,7 +108,7 @@ func TestHangingProbeFailsAfterThreshold(t *testing.T) {
 func TestPeriodsAreExactOnceTheyHaveDriftedApart(t *testing.T) {
 	for _, period := range []time.Duration{100 * time.Millisecond, 333 * time.Millisecond, time.Second, 10 * time.Second} {
 		row := Row{}
-		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) { row = live("p", period); r.Set(row) })
+		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) { row = livenessRow("p", period); r.Set(row) })
 		starts := r.starts[row.ID]
 		if len(starts) < 999 || len(starts) > 1001 {
 			t.Errorf("period %v: %d attempts in 1000 periods", period, len(starts))
@@ -121,7 +121,7 @@ func TestPeriodsAreExactOnceTheyHaveDriftedApart(t *testing.T) {
 		}
 		for i, at := range starts[11:] {
 			if want := starts[10] + time.Duration(i+1)*period; at < want-width || at > want+width {
-				t.Fatalf("period %v: attempt %d after %v, want %v: it drifts on", period, i+11, at, want)
+				t.Fatalf("period %v: attempt %d after %v, want %v: the schedule drifts", period, i+11, at, want)
 			}
 		}
 	}
@@ -131,7 +131,7 @@ func TestProbesOfPodsThatStartTogetherDriftApart(t *testing.T) {
 	const rows, period = 1000, 10 * time.Second
 	r := probing(t, 25*period, always(spec.OutcomeSuccess), func(r *recorder) {
 		for i := range rows {
-			r.Set(live(strconv.Itoa(i), period))
+			r.Set(livenessRow(strconv.Itoa(i), period))
 		}
 	})
 	slots := map[int]int{}
@@ -155,13 +155,13 @@ func TestProbesOfPodsThatStartTogetherDriftApart(t *testing.T) {
 func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 	row := Row{}
 	r := probing(t, 5*time.Minute, always(spec.OutcomeFailure), func(r *recorder) {
-		row = live("p", 10*time.Second)
+		row = livenessRow("p", 10*time.Second)
 		row.Probe.FailureThreshold = 1000
 		r.Set(row)
 	})
 	for i, at := range r.starts[row.ID] {
 		if want := time.Duration(i) * 10 * time.Second; at < want || at > want+MaxSlot {
-			t.Fatalf("attempt %d after %v, want %v: a failure is not to be seen later", i, at, want)
+			t.Fatalf("attempt %d after %v, want %v: failure detection must not be delayed", i, at, want)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = live("p", 30*time.Second)
+		row = livenessRow("p", 30*time.Second)
 		row.Probe.InitialDelay = 7 * time.Second
 		r.Set(row)
 	})
@@ -184,7 +184,7 @@ func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
 		row := Row{}
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-			row = live("p", 30*time.Second)
+			row = livenessRow("p", 30*time.Second)
 			row.Probe.InitialDelay = 7 * time.Second
 			started := time.Now().Round(0)
 			for _, by := range stats {
@@ -203,7 +203,7 @@ func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 func TestLivenessRunsAsSoonAsNewInstanceStarts(t *testing.T) {
 	row := Row{}
 	r := probing(t, 30*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = live("p", time.Minute)
+		row = livenessRow("p", time.Minute)
 		r.Set(row)
 		time.Sleep(5 * time.Second)
 		row.Instance, row.Started, row.StartedAt = "b", false, time.Now()
@@ -220,7 +220,7 @@ func TestLivenessRunsAsSoonAsNewInstanceStarts(t *testing.T) {
 func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 	row := Row{}
 	r := probing(t, 50*time.Second, hanging, func(r *recorder) {
-		row = live("p", time.Minute)
+		row = livenessRow("p", time.Minute)
 		row.Probe.Timeout = 20 * time.Second
 		r.Set(row)
 		time.Sleep(5 * time.Second)
@@ -244,7 +244,7 @@ func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 		return probe.Result{Outcome: spec.OutcomeSuccess}
 	}, func(r *recorder) {
 		for i := range 1000 {
-			row := live(fmt.Sprint(i), 10*time.Second)
+			row := livenessRow(fmt.Sprint(i), 10*time.Second)
 			row.Adopted = true
 			r.Set(row)
 		}
@@ -275,11 +275,11 @@ func TestConcurrentAttemptsAreLimited(t *testing.T) {
 		return hanging(ctx, q)
 	}, func(r *recorder) {
 		for i := range 3 * MaxInFlight {
-			r.Set(live(fmt.Sprint(i), 10*time.Second))
+			r.Set(livenessRow(fmt.Sprint(i), 10*time.Second))
 		}
 	})
 	if most != MaxInFlight {
-		t.Errorf("%d attempts at once, want %d", most, MaxInFlight)
+		t.Errorf("%d concurrent attempts, want %d", most, MaxInFlight)
 	}
 }
 
@@ -292,7 +292,7 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 			return probe.Result{Outcome: spec.OutcomeSuccess}
 		}
 		return probe.Result{Outcome: spec.OutcomeErrored, Output: "no such file"}
-	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
+	}, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
 	if n != 4 {
 		t.Errorf("%d attempts, want 3 in the first run and 1 in the second", n)
 	}
@@ -308,7 +308,7 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 	row := Row{}
 	r := probing(t, 20*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = live("p", 10*time.Second)
+		row = livenessRow("p", 10*time.Second)
 		row.ID.Kind = spec.Readiness
 		r.Set(row)
 		time.Sleep(4 * time.Second)
@@ -323,7 +323,7 @@ func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = live("p", 30*time.Second)
+		row = livenessRow("p", 30*time.Second)
 		row.Started = false
 		r.Set(row)
 		time.Sleep(5 * time.Second)
@@ -339,7 +339,7 @@ func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
 func TestRemovedProbeStopsRunning(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = live("p", time.Second)
+		row = livenessRow("p", time.Second)
 		r.Set(row)
 		time.Sleep(2500 * time.Millisecond)
 		r.Remove(row.ID)
@@ -361,7 +361,7 @@ func TestSlowProbeBlocksNoOther(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeSuccess}
 	}, func(r *recorder) {
-		slow, quick = live("slow", time.Second), live("quick", time.Second)
+		slow, quick = livenessRow("slow", time.Second), livenessRow("quick", time.Second)
 		slow.Probe.Timeout = 5 * time.Second
 		r.Set(slow)
 		r.Set(quick)
@@ -370,7 +370,7 @@ func TestSlowProbeBlocksNoOther(t *testing.T) {
 		t.Errorf("quick probe: %d attempts, want one a second", n)
 	}
 	if starts := r.starts[slow.ID]; len(starts) != 2 || starts[1] < 5*time.Second {
-		t.Errorf("slow probe: attempts at %v, want 0 and 5 s: its steps never overlap, and times that pass count as one", starts)
+		t.Errorf("slow probe: attempts at %v, want 0 and 5 s: attempts never overlap, and missed ticks merge into one", starts)
 	}
 }
 
@@ -383,26 +383,26 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 		overloaded  bool
 		next, then  time.Duration // the expected row.due and row.at
 	}{
-		{"in time", 0, 100 * ms, false, 1000 * ms, 1000 * ms},
-		{"it takes a period and a bit", 0, 1100 * ms, false, 1100 * ms, 1000 * ms},
-		{"it takes more than two periods", 0, 2500 * ms, false, 2500 * ms, 1000 * ms},
-		{"it begins late", 900 * ms, 10 * ms, false, 1000 * ms, 1000 * ms},
-		{"it begins late and ends after its next time", 900 * ms, 300 * ms, false, 1200 * ms, 1000 * ms},
+		{"on time", 0, 100 * ms, false, 1000 * ms, 1000 * ms},
+		{"slightly longer than a period", 0, 1100 * ms, false, 1100 * ms, 1000 * ms},
+		{"longer than two periods", 0, 2500 * ms, false, 2500 * ms, 1000 * ms},
+		{"late start", 900 * ms, 10 * ms, false, 1000 * ms, 1000 * ms},
+		{"late start that overruns the next tick", 900 * ms, 300 * ms, false, 1200 * ms, 1000 * ms},
 		{"a stall of more than two periods", 2300 * ms, 10 * ms, false, 3000 * ms, 3000 * ms},
 		{"late in an overload", 900 * ms, 10 * ms, true, 1000 * ms, 1000 * ms},
-		{"by periods late in an overload", 2300 * ms, 10 * ms, true, 2310 * ms, 2000 * ms},
+		{"several periods late in an overload", 2300 * ms, 10 * ms, true, 2310 * ms, 2000 * ms},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := New(Config{StateChanged: func(spec.ProbeState) {}})
-				p.Set(live("p", time.Second))
-				w := p.rows[live("p", time.Second).ID]
+				p.Set(livenessRow("p", time.Second))
+				w := p.rows[livenessRow("p", time.Second).ID]
 				due := w.at
 				w.phase, w.last, p.overload.active = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
 				time.Sleep(c.began + c.took)
 				p.scheduleNext(w, due.add(c.began))
 				if next := w.due.sub(due); next < c.next || next > c.next+Slot(time.Second) || w.at.sub(due) != c.then {
-					t.Errorf("it is asked again after %v, for its time at %v; want %v, %v", next, w.at.sub(due), c.next, c.then)
+					t.Errorf("the next attempt runs after %v, for the tick at %v; want %v, %v", next, w.at.sub(due), c.next, c.then)
 				}
 			})
 		})
@@ -418,7 +418,7 @@ func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
-		row = live("p", 10*time.Second)
+		row = livenessRow("p", 10*time.Second)
 		r.Set(row)
 		time.Sleep(20*time.Second + time.Millisecond)
 		row.Deferred = true
@@ -427,17 +427,17 @@ func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
 		well.Store(true)
 	})
 	if got := r.starts[row.ID]; len(got) != 6 || got[3] < 30*time.Second || got[3] > 30*time.Second+MaxSlot {
-		t.Errorf("asked at %v, want each 10 s", got)
+		t.Errorf("attempts at %v, want one every 10 s", got)
 	}
 	if last := r.reports[len(r.reports)-1]; last.Outcome != spec.OutcomeSuccess || last.Verdict != spec.ResultSuccess {
-		t.Errorf("the last report is %+v, want that it succeeds", last)
+		t.Errorf("the last report is %+v, want a success", last)
 	}
 }
 
 func TestReportFirstReportsOnlyFirstSuccess(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-			row := live("p", 10*time.Second)
+			row := livenessRow("p", 10*time.Second)
 			row.ReportFirst = guarded
 			r.Set(row)
 			time.Sleep(35 * time.Second)
@@ -449,7 +449,7 @@ func TestReportFirstReportsOnlyFirstSuccess(t *testing.T) {
 			want = 2
 		}
 		if len(r.reports) != want {
-			t.Errorf("guarded %v: %d reports, want %d: one an instance", guarded, len(r.reports), want)
+			t.Errorf("ReportFirst %v: %d reports, want %d (one per instance)", guarded, len(r.reports), want)
 		}
 	}
 }

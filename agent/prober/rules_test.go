@@ -21,13 +21,13 @@ func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
-		row := live("p", time.Second)
+		row := livenessRow("p", time.Second)
 		r.Set(row)
 		time.Sleep(time.Second)
 		r.Remove(row.ID)
 	})
 	if cut || !over || len(r.reports) != 0 {
-		t.Errorf("cut short %v, over %v, reports %v", cut, over, r.reports)
+		t.Errorf("interrupted %v, finished %v, reports %v", cut, over, r.reports)
 	}
 }
 
@@ -39,7 +39,7 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 			panic("a bug")
 		}
 		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
-	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
+	}, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
 	if n != maxAttempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[1].Outcome != spec.OutcomeSuccess {
 		t.Errorf("%d attempts, reports %+v; want an errored run and the recovery", n, r.reports)
 	}
@@ -57,7 +57,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 		o := outcomes[min(n, len(outcomes)-1)]
 		n++
 		return probe.Result{Outcome: o, CPU: -1}
-	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
+	}, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
 	if want := (map[spec.Result]int{spec.ResultFailure: 1, spec.ResultSuccess: 2}); len(r.runs) != 2 || r.runs[spec.ResultFailure] != 1 || r.runs[spec.ResultSuccess] != 2 {
 		t.Errorf("runs %v, want %v", r.runs, want)
 	}
@@ -70,7 +70,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Row{}, Row{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
-		delayed, gated = live("delayed", 30*time.Second), live("gated", 30*time.Second)
+		delayed, gated = livenessRow("delayed", 30*time.Second), livenessRow("gated", 30*time.Second)
 		delayed.ID.Kind, gated.ID.Kind = spec.Readiness, spec.Readiness
 		delayed.Probe.InitialDelay = 5 * time.Second
 		gated.Started = false
@@ -100,7 +100,7 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 		}
 		return probe.Result{Outcome: o, CPU: -1}
 	}, func(r *recorder) {
-		row := live("p", 10*time.Second)
+		row := livenessRow("p", 10*time.Second)
 		row.ID.Kind = spec.Readiness
 		r.Set(row)
 	})
@@ -110,11 +110,11 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	}
 	want := []spec.Result{spec.ResultFailure, spec.ResultSuccess, spec.ResultFailure, spec.ResultSuccess}
 	if len(unread) != len(want) {
-		t.Fatalf("told of %v, want %v: the initial value, and each change", unread, want)
+		t.Fatalf("reported %v, want %v: the initial value and each change", unread, want)
 	}
 	for i := range want {
 		if unread[i] != want[i] {
-			t.Errorf("told of %v, want %v", unread, want)
+			t.Errorf("reported %v, want %v", unread, want)
 		}
 	}
 }
@@ -124,7 +124,7 @@ func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	row := Row{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		time.Sleep(900 * time.Millisecond)
-		row = live("p", 30*time.Second) // the start time is not a whole second
+		row = livenessRow("p", 30*time.Second) // the start time is not a whole second
 		row.Probe.InitialDelay = 2 * time.Second
 		r.Set(row)
 	})
@@ -143,7 +143,7 @@ func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) {
-		row = live("p", 60*time.Second)
+		row = livenessRow("p", 60*time.Second)
 		row.ID.Kind = spec.Readiness
 		r.Set(row)
 		time.Sleep(time.Second)

@@ -37,7 +37,7 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 		period    time.Duration
 		threshold int32
 	}{{10 * time.Second, 3}, {10 * time.Second, 1}, {time.Second, 3}} {
-		row := live("p", c.period)
+		row := livenessRow("p", c.period)
 		row.Probe.FailureThreshold = c.threshold
 		reports, at := runStalled(t, 5*time.Minute, row, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
 		normal := time.Duration(c.threshold)*c.period + row.Probe.Timeout
@@ -45,7 +45,7 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 		for i, r := range reports {
 			if r.Outcome == spec.OutcomeInconclusive {
 				if doubts++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
-					t.Errorf("a doubted attempt brings %v %q", r.Verdict, r.Output)
+					t.Errorf("an inconclusive attempt reported %v %q", r.Verdict, r.Output)
 				}
 			}
 			if r.Verdict != spec.ResultFailure {
@@ -53,12 +53,12 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 			}
 			// Subtract one period, because a container can hang that long before its first failed attempt.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || doubts == 0 {
-				t.Errorf("period %v, threshold %d: failed after %v and %d doubts, want at most %v", c.period, c.threshold, at[i], doubts, most)
+				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v", c.period, c.threshold, at[i], doubts, most)
 			}
 			break
 		}
 		if len(reports) == 0 || reports[len(reports)-1].Verdict != spec.ResultFailure {
-			t.Errorf("period %v, threshold %d: never found", c.period, c.threshold)
+			t.Errorf("period %v, threshold %d: the failure was never detected", c.period, c.threshold)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 		}
 		return hanging(ctx, q)
 	}
-	row := live("p", 10*time.Second)
+	row := livenessRow("p", 10*time.Second)
 	row.Probe.FailureThreshold = 1
 	reports, at := runStalled(t, 10*time.Minute, row, attempt, func(time.Time) time.Duration { return time.Second })
 	for i, r := range reports {
@@ -81,7 +81,7 @@ func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 		}
 	}
 	if n < 100 {
-		t.Errorf("%d attempts: it is not asked again soon", n)
+		t.Errorf("%d attempts, want a prompt retry", n)
 	}
 }
 
@@ -92,8 +92,8 @@ func TestOnlyTimeoutsDuringStallAreInconclusive(t *testing.T) {
 	for name, c := range map[string]struct {
 		attempt func(context.Context, *probe.Request) probe.Result
 		late    time.Duration
-	}{"refused": {refused, time.Second}, "in time": {hanging, 49 * time.Millisecond}} {
-		reports, _ := runStalled(t, time.Minute, live("p", 10*time.Second), c.attempt, func(time.Time) time.Duration { return c.late })
+	}{"refused": {refused, time.Second}, "on time": {hanging, 49 * time.Millisecond}} {
+		reports, _ := runStalled(t, time.Minute, livenessRow("p", 10*time.Second), c.attempt, func(time.Time) time.Duration { return c.late })
 		for _, r := range reports {
 			if r.Outcome != spec.OutcomeFailure {
 				t.Errorf("%s: %+v", name, r)
@@ -112,7 +112,7 @@ func TestStallIsDetectedForAnyTimeout(t *testing.T) {
 			w.begin(timeout)
 			w.begun = w.begun.Add(-timeout - 25*time.Millisecond) // simulate a stall for the whole attempt
 			if late := w.end(); !significantStall(late, timeout) {
-				t.Errorf("a time-out after %v is not doubted, the process was %v late", timeout, late)
+				t.Errorf("a timeout after %v is not inconclusive, although the process stalled for %v", timeout, late)
 			}
 		}
 	})
@@ -126,14 +126,14 @@ func TestMonitorMeasuresNothingWithoutStall(t *testing.T) {
 			w.begin(time.Second)
 			time.Sleep(d)
 			if late := w.end(); late != 0 {
-				t.Errorf("over %v it was %v late", d, late)
+				t.Errorf("within %v, measured a stall of %v", d, late)
 			}
 		}
 		time.Sleep(10 * tickInterval)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if m.ticking {
-			t.Error("it goes on without an attempt")
+			t.Error("the stall meter keeps ticking without an attempt")
 		}
 	})
 }

@@ -24,8 +24,8 @@ func values(pairs ...string) map[string][]byte {
 	return out
 }
 
-// known returns a full sync with one ConfigMap and one Secret.
-func known() runner.Configs {
+// sampleConfigs returns a full sync with one ConfigMap and one Secret.
+func sampleConfigs() runner.Configs {
 	return runner.Configs{Full: true, Values: map[spec.ConfigKey]map[string][]byte{
 		configKey("ConfigMap", "cfg"): values("mode", "fast", "a.conf", "x=1\n", "MUSTER_EPOCH", "9"),
 		configKey("Secret", "db"):     values("password", "hunter2", "nul", "a\x00b"),
@@ -71,12 +71,12 @@ func TestVariablesComeFromConfigMapsSecretsAndResources(t *testing.T) {
 		{Name: "MI", Resource: &spec.ResourceRef{Container: c.Name, Resource: "requests.memory", DivisorMilli: 1000 << 20}},
 		{Name: "ALL", Resource: &spec.ResourceRef{Resource: "limits.memory"}},
 	}
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.Allocatable = spec.ResourceList{MilliCPU: 4000, MemoryBytes: 1 << 30}
 		b.start()
-		b.r.Configure(known())
-		b.full(1, fast(p, 5))
+		b.r.Configure(sampleConfigs())
+		b.fullSync(1, fast(p, 5))
 		b.settle(100 * time.Millisecond)
 		env := b.env("u1", c.Name)
 		for name, want := range map[string]string{
@@ -94,7 +94,7 @@ func TestVariablesComeFromConfigMapsSecretsAndResources(t *testing.T) {
 		if !slices.ContainsFunc(b.events, func(e string) bool {
 			return strings.Contains(e, "InvalidEnvironmentVariableNames") && strings.Contains(e, "[MUSTER_EPOCH, nul]")
 		}) {
-			t.Errorf("no event about what was skipped: %q", b.events)
+			t.Errorf("no event about the skipped keys: %q", b.events)
 		}
 	})
 }
@@ -104,31 +104,31 @@ func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 		change func(*spec.Container)
 		want   string
 	}{
-		"a variable's object": {func(c *spec.Container) {
+		"env with a missing object": {func(c *spec.Container) {
 			c.Env = []spec.EnvVar{{Name: "X", Key: &spec.KeyRef{Kind: "Secret", Name: "late", Key: "k"}}}
 		}, `env X: secret "late" not found`},
-		"a variable's key": {func(c *spec.Container) {
+		"env with a missing key": {func(c *spec.Container) {
 			c.Env = []spec.EnvVar{{Name: "X", Key: &spec.KeyRef{Kind: "ConfigMap", Name: "cfg", Key: "k"}}}
 		}, "env X: couldn't find key k in ConfigMap default/cfg"},
-		"all variables of an object": {func(c *spec.Container) { c.EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "late"}} }, `configmap "late" not found`},
+		"envFrom with a missing object": {func(c *spec.Container) { c.EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "late"}} }, `configmap "late" not found`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := pod("u1")
 			c.change(&p.Spec.Containers[0])
-			on(t, func(t *testing.T, b *fixture) {
-				b.r.Configure(known())
-				b.full(1, fast(p, 5))
+			withFixture(t, func(t *testing.T, b *fixture) {
+				b.r.Configure(sampleConfigs())
+				b.fullSync(1, fast(p, 5))
 				b.settle(time.Second)
-				w := b.must("u1", 5).Status.Containers[0].State.Waiting
+				w := b.mustStatus("u1", 5).Status.Containers[0].State.Waiting
 				if w == nil || w.Reason != "CreateContainerConfigError" || !strings.Contains(w.Message, c.want) {
-					t.Fatalf("waits with %+v, want %q", w, c.want)
+					t.Fatalf("waiting state %+v, want %q", w, c.want)
 				}
 				b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{
 					configKey("Secret", "late"): values("k", "v"), configKey("ConfigMap", "late"): values("k", "v"), configKey("ConfigMap", "cfg"): values("k", "v"),
 				}})
 				b.settle(30 * time.Second)
 				if len(b.running()) != 1 {
-					t.Error("it does not run now that everything is there")
+					t.Error("the container does not run although all its objects exist")
 				}
 			})
 		})
@@ -138,16 +138,16 @@ func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 func TestOptionalConfigIsNotMissingBeforeFullSync(t *testing.T) {
 	p := pod("u1")
 	p.Spec.Containers[0].EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "cfg", Optional: true}}
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(p, 5))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(p, 5))
 		b.settle(time.Second)
 		if len(b.running()) != 0 {
-			t.Fatal("it runs without what may be there")
+			t.Fatal("the container started before its optional objects were known")
 		}
-		b.r.Configure(known())
+		b.r.Configure(sampleConfigs())
 		b.settle(30 * time.Second)
 		if env := b.env("u1", p.Spec.Containers[0].Name); env["mode"] != "fast" {
-			t.Errorf("it runs with %q", env)
+			t.Errorf("the container runs with %q", env)
 		}
 	})
 }
@@ -169,10 +169,10 @@ func withFiles() *spec.Pod {
 
 func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 	ref := container.PodRef{UID: "u1", Epoch: 5}
-	on(t, func(t *testing.T, b *fixture) {
-		b.r.Configure(known())
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.r.Configure(sampleConfigs())
 		p := withFiles()
-		b.full(1, fast(p, 5))
+		b.fullSync(1, fast(p, 5))
 		b.settle(time.Second)
 		want := map[string]string{
 			"conf/mode": "fast", "a": "x=1\n", "password": "hunter2", "nul": "a\x00b", "labels": `app="web"`, "name": "pod-u1",
@@ -186,7 +186,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		writes := b.calls("WriteFiles")
 		b.settle(time.Minute)
 		if n := b.calls("WriteFiles"); n != writes {
-			t.Errorf("%d writes more without a change", n-writes)
+			t.Errorf("%d extra writes without a change", n-writes)
 		}
 		b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{configKey("ConfigMap", "cfg"): values("mode", "slow", "a.conf", "")}})
 		p = p.Clone()
@@ -206,12 +206,12 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if !slices.ContainsFunc(b.events, func(e string) bool {
 			return strings.Contains(e, `FailedMount MountVolume.SetUp failed for volume "v": secret "db" not found`)
 		}) {
-			t.Errorf("no word of it: %q", b.events)
+			t.Errorf("the event is missing: %q", b.events)
 		}
 		b.events = nil
 		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
 		b.settle(time.Second)
-		b.full(1)
+		b.fullSync(1)
 		if b.settle(time.Minute); b.hasEvent("Warning") {
 			t.Errorf("deleted together with its ConfigMap: %q", b.events)
 		}
@@ -220,9 +220,9 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 
 func TestRecreatedSandboxGetsVolumeFiles(t *testing.T) {
 	ref := container.PodRef{UID: "u1", Epoch: 5}
-	on(t, func(t *testing.T, b *fixture) {
-		b.r.Configure(known())
-		b.full(1, fast(withFiles(), 5))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.r.Configure(sampleConfigs())
+		b.fullSync(1, fast(withFiles(), 5))
 		b.settle(time.Second)
 		want := b.fake.Files(ref, "v")
 		b.fake.Die("u1", "SupervisorDied")
@@ -234,19 +234,19 @@ func TestRecreatedSandboxGetsVolumeFiles(t *testing.T) {
 }
 
 func TestAContainerWaitsForTheFilesThatItMounts(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.r.Configure(runner.Configs{Full: true})
 		p := withFiles()
-		b.full(1, fast(p, 5))
+		b.fullSync(1, fast(p, 5))
 		b.settle(time.Second)
-		w := b.must("u1", 5).Status.Containers[0].State.Waiting
+		w := b.mustStatus("u1", 5).Status.Containers[0].State.Waiting
 		if w == nil || !strings.Contains(w.Message, `volume "v": configmap "cfg" not found`) {
-			t.Fatalf("waits with %+v", w)
+			t.Fatalf("waiting state %+v", w)
 		}
-		b.r.Configure(known())
+		b.r.Configure(sampleConfigs())
 		b.settle(30 * time.Second)
 		if len(b.running()) != 1 {
-			t.Error("it does not run now that everything is there")
+			t.Error("the container does not run although all its objects exist")
 		}
 	})
 }

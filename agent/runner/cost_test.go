@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// expensive returns the ProbesExpensive events.
-func (b *fixture) expensive() (all []string) {
+// costEvents returns the ProbesExpensive events.
+func (b *fixture) costEvents() (all []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.events {
@@ -21,7 +21,7 @@ func (b *fixture) expensive() (all []string) {
 }
 
 func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.ProbeCPUWarning = 10
 		b.start()
@@ -35,7 +35,7 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		p.Spec.InitContainers = []spec.Container{
 			{Name: "side", Command: []string{"serve"}, RestartPolicy: spec.RestartAlways, Liveness: ask, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}}},
 		}
-		b.full(1, fast(p, 1))
+		b.fullSync(1, fast(p, 1))
 		seconds := func(n int) {
 			for range n {
 				for _, c := range []string{"dear", "cheap", "free"} {
@@ -45,44 +45,44 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 			}
 		}
 		seconds(55)
-		if got := b.expensive(); len(got) != 0 {
+		if got := b.costEvents(); len(got) != 0 {
 			t.Errorf("before a minute is over: %v", got)
 		}
 		seconds(10 * 60)
-		got := b.expensive()
+		got := b.costEvents()
 		if len(got) != 1 || !strings.HasPrefix(got[0], "pod-a spec.containers{dear} Warning ProbesExpensive Probes take ") || !strings.Contains(got[0], "liveness probe took") {
-			t.Fatalf("events %v, want one of dear's liveness", got)
+			t.Fatalf("events %v, want one about the expensive liveness probe", got)
 		}
 		seconds(51 * 60)
-		if got := b.expensive(); len(got) != 2 {
-			t.Errorf("an hour later: %v, want it once more", got)
+		if got := b.costEvents(); len(got) != 2 {
+			t.Errorf("an hour later: %v, want another event", got)
 		}
 		b.fake.Exit(b.rows[spec.ProbeID{PodUID: "a", Container: "dear", Kind: spec.Liveness}].Instance, 1)
 		seconds(4 * 60)
-		if got := b.expensive(); len(got) != 3 {
-			t.Errorf("of a new instance: %v, want it once more", got)
+		if got := b.costEvents(); len(got) != 3 {
+			t.Errorf("for a new instance: %v, want another event", got)
 		}
 		for range 150 {
 			b.spend(spec.ProbeID{PodUID: "a", Container: "side", Kind: spec.Liveness}, 20*time.Millisecond)
 			b.settle(time.Second)
 		}
-		if got := b.expensive(); len(got) != 4 || !strings.HasPrefix(got[3], "pod-a spec.initContainers{side} ") {
-			t.Errorf("of a sidecar: %v", got)
+		if got := b.costEvents(); len(got) != 4 || !strings.HasPrefix(got[3], "pod-a spec.initContainers{side} ") {
+			t.Errorf("for a sidecar: %v", got)
 		}
 	})
 }
 
 func TestProbeCostWarningCanBeDisabled(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
 		p.Spec.Containers[0].Resources.Limits.MilliCPU = 1
-		b.full(1, fast(p, 1))
+		b.fullSync(1, fast(p, 1))
 		for range 300 {
 			b.spend(spec.ProbeID{PodUID: "a", Container: "web", Kind: spec.Liveness}, time.Second)
 			b.settle(time.Second)
 		}
-		if got := b.expensive(); len(got) != 0 {
+		if got := b.costEvents(); len(got) != 0 {
 			t.Errorf("events %v", got)
 		}
 	})

@@ -21,7 +21,7 @@ func inode(info fs.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
 // configOf returns the runtime configuration of the pod's container, or the event that explains why it was refused.
 func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.ContainerConfig, refused string) {
 	t.Helper()
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		if set != nil {
 			set(b)
@@ -34,14 +34,14 @@ func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.Cont
 			return containertest.Behaviour{}
 		}
 		b.start()
-		b.full(1, fast(p, 5))
+		b.fullSync(1, fast(p, 5))
 		b.settle(100 * time.Millisecond)
 		for _, e := range b.events {
 			if _, text, ok := strings.Cut(e, "Warning Failed "); ok {
 				refused = text
 			}
 		}
-		if s := b.must(p.UID, 5); refused != "" && (s.Status.Containers[0].State.Waiting == nil ||
+		if s := b.mustStatus(p.UID, 5); refused != "" && (s.Status.Containers[0].State.Waiting == nil ||
 			s.Status.Containers[0].State.Waiting.Reason != "CreateContainerConfigError" || !strings.Contains(refused, s.Status.Containers[0].State.Waiting.Message)) {
 			t.Errorf("refused with %q, but the status is %+v", refused, s.Status.Containers[0].State)
 		}
@@ -121,7 +121,7 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		"no socket":          {volume(dir, "Socket", dir), privileged, "is not a socket"},
 		"no device":          {volume(file, "BlockDevice", file), privileged, "is not a block device"},
 		"unknown type":       {volume(dir, "Tape", dir), privileged, "type Tape is not supported"},
-		"root where forbidden": {func(p *spec.Pod) {
+		"root with runAsNonRoot": {func(p *spec.Pod) {
 			p.Spec.Security.RunAsNonRoot, p.Spec.Security.RunAsUser = true, new(int64)
 		}, privileged, "runAs"},
 		"other path without namespaces": {volume(dir, "", "/data"), func(b *fixture) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" },
@@ -134,9 +134,9 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 			func(b *fixture) { b.cfg.Isolation = "none" }, "readOnlyRootFilesystem needs mount namespaces"},
 		"not allowed": {volume(dir, "", dir), nil, "not below --host-path-allow"},
 		"dots":        {volume(dir+"/../x", "", dir+"/../x"), privileged, "must be an absolute path"},
-		"link that leads out": {volume(outside, "", outside), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
+		"escaping symlink": {volume(outside, "", outside), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"path escapes from parent"},
-		"sibling with the same start": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
+		"sibling with the same prefix": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"not below --host-path-allow"},
 		"read-only without namespaces": {func(p *spec.Pod) {
 			volume(dir, "", dir)(p)
@@ -175,13 +175,13 @@ func TestHostPathIsCreatedAccordingToItsType(t *testing.T) {
 
 func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 	for _, allowed := range []bool{false, true} {
-		on(t, func(t *testing.T, b *fixture) {
+		withFixture(t, func(t *testing.T, b *fixture) {
 			b.stop()
 			b.cfg.AllowPrivileged = allowed
 			b.start()
 			p := pod("u1")
 			p.Spec.HostNetwork = true
-			b.full(1, fast(p, 5))
+			b.fullSync(1, fast(p, 5))
 			b.settle(100 * time.Millisecond)
 			said := slices.ContainsFunc(b.events, func(e string) bool {
 				return strings.Contains(e, "spec.hostNetwork: this node has no --allow-privileged-pods")
@@ -194,42 +194,42 @@ func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 				t.Errorf("allowed %v: %d sandboxes, events %q", allowed, len(list.Pods), b.events)
 			}
 			if allowed && list.Pods[0].IP != b.cfg.HostIP {
-				t.Errorf("a pod of the host's network has address %s, want the node's", list.Pods[0].IP)
+				t.Errorf("a hostNetwork pod has address %s, want the node's", list.Pods[0].IP)
 			}
 		})
 	}
 }
 
 func TestPodsShowTheNodesNewAddress(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.AllowPrivileged = true
 		b.start()
 		own, hosted := pod("u1"), pod("u2")
 		hosted.Spec.HostNetwork = true
-		b.full(1, fast(own, 5), fast(hosted, 6))
+		b.fullSync(1, fast(own, 5), fast(hosted, 6))
 		b.settle(time.Second)
-		was := b.must("u1", 5).Status.PodIP
+		was := b.mustStatus("u1", 5).Status.PodIP
 		b.r.SetHostIP("192.0.2.8")
 		b.settle(time.Second)
-		if s := b.must("u1", 5).Status; s.HostIP != "192.0.2.8" || s.PodIP != was {
-			t.Errorf("a pod with an address of its own shows host %s and pod %s, want 192.0.2.8 and %s", s.HostIP, s.PodIP, was)
+		if s := b.mustStatus("u1", 5).Status; s.HostIP != "192.0.2.8" || s.PodIP != was {
+			t.Errorf("a regular pod has host IP %s and pod IP %s, want 192.0.2.8 and %s", s.HostIP, s.PodIP, was)
 		}
-		if s := b.must("u2", 6).Status; s.HostIP != "192.0.2.8" || s.PodIP != "192.0.2.8" {
-			t.Errorf("a pod of the host's network shows host %s and pod %s, want 192.0.2.8", s.HostIP, s.PodIP)
+		if s := b.mustStatus("u2", 6).Status; s.HostIP != "192.0.2.8" || s.PodIP != "192.0.2.8" {
+			t.Errorf("a hostNetwork pod has host IP %s and pod IP %s, want 192.0.2.8", s.HostIP, s.PodIP)
 		}
 	})
 }
 
 func TestServiceLinksOutliveTheAgent(t *testing.T) {
 	const link = "DB_SERVICE_PORT=5432"
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.ServiceLinks = func(string) ([]string, bool) { return []string{link}, true }
 		b.start()
 		without := pod("b")
 		without.Spec.DisableServiceLinks = true
-		b.full(1, fast(pod("a"), 1), fast(without, 2))
+		b.fullSync(1, fast(pod("a"), 1), fast(without, 2))
 		b.settle(time.Second)
 		b.stop()
 		b.cfg.ServiceLinks = func(string) ([]string, bool) { return nil, false }

@@ -97,8 +97,8 @@ func (b *fixture) Record(ref spec.ObjectRef, kind, reason, message string) {
 	b.events = append(b.events, strings.Join([]string{ref.Name, ref.FieldPath, kind, reason, message}, " "))
 }
 
-// spending implements Deps.ProbeUsage.
-func (b *fixture) spending(id spec.ProbeID) (time.Duration, int) {
+// probeUsage implements Deps.ProbeUsage.
+func (b *fixture) probeUsage(id spec.ProbeID) (time.Duration, int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.spent[id].CPU, b.spent[id].Attempts
@@ -190,7 +190,7 @@ func (a addresses) Release(uid string) {
 	delete(a.ips, uid)
 }
 
-func (b *fixture) notified(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port) error {
+func (b *fixture) httpHook(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port) error {
 	return b.notify(ctx, a, address)
 }
 
@@ -225,7 +225,7 @@ func newFixture(t *testing.T) *fixture {
 func (b *fixture) start() {
 	b.t.Helper()
 	b.reports = runner.NewReports()
-	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.spending, HTTPHook: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage, HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish
 	}
@@ -252,8 +252,8 @@ func (b *fixture) start() {
 	}
 }
 
-// on runs f in a synctest bubble with a new fixture, and stops the fixture afterwards.
-func on(t *testing.T, f func(*testing.T, *fixture)) {
+// withFixture runs f in a synctest bubble with a new fixture, and stops the fixture afterwards.
+func withFixture(t *testing.T, f func(*testing.T, *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -282,7 +282,7 @@ func fenced(p *spec.Pod, epoch int64) runner.Assignment {
 	return runner.Assignment{Pod: p, Epoch: epoch, Class: spec.Fenced}
 }
 
-func (b *fixture) full(session int64, as ...runner.Assignment) {
+func (b *fixture) fullSync(session int64, as ...runner.Assignment) {
 	b.r.Assign(runner.Assignments{Session: session, Full: true, Assigned: as})
 }
 
@@ -298,7 +298,7 @@ func (b *fixture) status(uid string, epoch int64) (spec.ReportedStatus, bool) {
 	return spec.ReportedStatus{}, false
 }
 
-func (b *fixture) must(uid string, epoch int64) spec.ReportedStatus {
+func (b *fixture) mustStatus(uid string, epoch int64) spec.ReportedStatus {
 	b.t.Helper()
 	s, ok := b.status(uid, epoch)
 	if !ok {

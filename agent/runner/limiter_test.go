@@ -53,7 +53,7 @@ func (b *fixture) restartReport(uid string) (found spec.RestartReport) {
 			return w
 		}
 	}
-	b.t.Fatalf("nothing is said of pod %s", uid)
+	b.t.Fatalf("no restart report for pod %s", uid)
 	return found
 }
 
@@ -62,8 +62,8 @@ func permit(uid string, version uint64, allowed bool) spec.RestartPermit {
 }
 
 func TestLimitedPodRestartsOnlyWithPermitAndReportsIt(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, replica("a"), replica("b"))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, replica("a"), replica("b"))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 7, true), permit("b", 0, false)})
 		b.settle(time.Second)
 		if got := b.restartReports(true); len(got) != 2 || !got[0].Allowed || got[0].Version != 7 || got[1].Allowed || got[0].Restarted {
@@ -73,10 +73,10 @@ func TestLimitedPodRestartsOnlyWithPermitAndReportsIt(t *testing.T) {
 		b.fail("b", true)
 		got := b.restartReports(false)
 		if len(got) != 2 || !got[0].Restarted || got[0].Live || got[0].Deferred || !got[1].Deferred || got[1].Restarted {
-			t.Errorf("when both fail: %+v, want a restarted and b held", got)
+			t.Errorf("when both fail: %+v, want a restarted and b deferred", got)
 		}
 		if b.restartReports(false) != nil {
-			t.Error("it is said twice")
+			t.Error("the report was sent twice")
 		}
 		b.settle(30 * time.Second)
 		if w := b.restartReport("a"); w.Ago < 29*time.Second || w.Ago > 31*time.Second {
@@ -85,37 +85,37 @@ func TestLimitedPodRestartsOnlyWithPermitAndReportsIt(t *testing.T) {
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 8, false), permit("b", 9, true)})
 		b.settle(time.Second)
 		if w := b.restartReport("b"); !w.Restarted || w.Deferred || w.Version != 9 || b.calls("StartContainer") != 4 {
-			t.Errorf("allowed at last: %+v, %d starts", w, b.calls("StartContainer"))
+			t.Errorf("after the permit: %+v, %d starts", w, b.calls("StartContainer"))
 		}
 		b.fail("a", false)
 		b.fail("a", true)
 		if w := b.restartReport("a"); !w.Live || !w.Deferred || w.Allowed || w.Version != 8 {
-			t.Errorf("failing again after it was live: %+v", w)
+			t.Errorf("failing again after a recovery: %+v", w)
 		}
 		b.r.SetRestartPermits(nil)
 		b.settle(time.Minute) // allow for the back-off
 		if b.calls("StartContainer") != 5 || len(b.restartReports(true)) != 0 {
-			t.Errorf("the guard is off: %d starts, %+v said", b.calls("StartContainer"), b.restartReports(true))
+			t.Errorf("without a restart limit: %d starts, reports %+v", b.calls("StartContainer"), b.restartReports(true))
 		}
 	})
 }
 
 func TestPodWithoutLimiterRestartsImmediately(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		a := replica("a")
 		a.LimitRestarts = false
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(time.Second)
 		b.fail("a", true)
 		if b.calls("StartContainer") != 2 || len(b.restartReports(true)) != 0 {
-			t.Errorf("%d starts, %+v said", b.calls("StartContainer"), b.restartReports(true))
+			t.Errorf("%d starts, reports %+v", b.calls("StartContainer"), b.restartReports(true))
 		}
 	})
 }
 
 func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, replica("a"), replica("b"), replica("c"))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, replica("a"), replica("b"), replica("c"))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true), permit("b", 0, false), permit("c", 0, false)})
 		b.settle(time.Second)
 		b.r.Disconnected()
@@ -129,22 +129,22 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 				t.Fatalf("%s: %d starts, want %d", when, n, want)
 			}
 		}
-		starts(4, "what is allowed is restarted")
+		starts(4, "a permitted pod restarts")
 		b.settle(9*time.Minute + 55*time.Second)
 		starts(4, "before 10 minutes")
 		b.settle(10 * time.Second)
-		starts(5, "after 10 minutes one is let go")
+		starts(5, "one pod is released after 10 minutes")
 		b.settle(9 * time.Minute)
-		starts(5, "and no other")
+		starts(5, "no second pod is released")
 		b.settle(time.Minute)
-		starts(6, "but 10 minutes later")
+		starts(6, "the next is released 10 minutes later")
 		// The release covered only one restart, so the next failure of b is deferred.
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true), permit("b", 0, false), permit("c", 0, false)})
 		b.settle(time.Hour)
-		starts(6, "with a coordinator it alone lets go")
+		starts(6, "only the coordinator releases pods while connected")
 		if w := b.restartReport("b"); !w.Restarted || !w.Deferred {
 			t.Errorf("the restart while disconnected is not reported: %+v", w)
 		}
@@ -152,8 +152,8 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 }
 
 func TestLimiterSurvivesAgentRestart(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, replica("a"), fast(pod("bare"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, replica("a"), fast(pod("bare"), 2))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true)})
 		b.settle(time.Second)
 		b.fail("a", true)
@@ -162,7 +162,7 @@ func TestLimiterSurvivesAgentRestart(t *testing.T) {
 		b.start()
 		b.settle(time.Second)
 		if w := b.restartReport("a"); w.Allowed || w.Version != 0 || !w.Restarted || w.Ago < time.Minute || w.Ago > 62*time.Second {
-			t.Errorf("%+v, want that it was restarted a minute ago and may not be now", w)
+			t.Errorf("%+v, want a restart a minute ago and no permit now", w)
 		}
 		starts := b.calls("StartContainer")
 		b.fail("a", true)

@@ -23,7 +23,7 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 		t.Errorf("missing %q, want %q", missing, want)
 	}
 	if ExpandProbe(sc, spec.Readiness) != nil {
-		t.Error("a probe that there is not")
+		t.Error("got a probe that the container does not declare")
 	}
 	if got := ExpandProbe(sc, spec.Liveness).Exec.Command; !slices.Equal(got, []string{"get", "80", "$(IP)"}) {
 		t.Errorf("3.2.1: asked %q", got)

@@ -159,7 +159,7 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 
 	n.stop()
 	n = startNode(t, dir)
-	after := n.until(t, "take up", running(1))
+	after := n.until(t, "adoption", running(1))
 	if !reflect.DeepEqual(s, after) {
 		t.Errorf("status after the agent's restart\n%+v\nwas\n%+v", after, s)
 	}

@@ -89,7 +89,7 @@ func imagePod(images ...string) *spec.Pod {
 
 func (b *fixture) run(p *spec.Pod) {
 	b.start()
-	b.full(1, fast(p, 1))
+	b.fullSync(1, fast(p, 1))
 }
 
 // wantAfter waits for d and checks each container of pod "a". want has its waiting reason or, if it is not waiting, its image ID.
@@ -97,7 +97,7 @@ func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)
 	var got []string
-	for _, c := range b.must("a", 1).Status.Containers {
+	for _, c := range b.mustStatus("a", 1).Status.Containers {
 		if c.State.Waiting != nil {
 			got = append(got, c.State.Waiting.Reason)
 		} else {
@@ -144,7 +144,7 @@ func TestPullPolicyDecidesTheImage(t *testing.T) {
 				a := fast(imagePod(tt.image), 1)
 				a.Pod.Spec.Containers[0].ImagePullPolicy, a.Failover = tt.policy, tt.failover
 				b.start()
-				b.full(1, a)
+				b.fullSync(1, a)
 				b.wantAfter(700*time.Millisecond, tt.want)
 				b.wantEvent(tt.event)
 				if got := b.failures.Load() > 0; got != (tt.image == "full") {
@@ -169,7 +169,7 @@ func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
 		}
 		s.local.Store("down:1", true)
 		b.wantAfter(2*time.Second, "repo@local", "repo@pulled")
-		if pulls, restarts := s.pulls.Load(), b.must("a", 1).Status.Containers[0].Restarts; pulls != 9 || restarts != 0 {
+		if pulls, restarts := s.pulls.Load(), b.mustStatus("a", 1).Status.Containers[0].Restarts; pulls != 9 || restarts != 0 {
 			t.Errorf("%d pulls and %d restarts, want 9 and 0", pulls, restarts)
 		}
 	})
@@ -192,7 +192,7 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 		b.run(imagePod("slow", "app:1"))
 		b.wantAfter(4*time.Minute, "ContainerCreating", "ContainerCreating")
 		const progress = "1.0 of 4.0 MB downloaded, 0 of 2 layers unpacked"
-		shown, events := b.must("a", 1).Status.Containers[0].State.Waiting.Message, strings.Count(fmt.Sprint(b.events), progress)
+		shown, events := b.mustStatus("a", 1).Status.Containers[0].State.Waiting.Message, strings.Count(fmt.Sprint(b.events), progress)
 		if !strings.Contains(shown, progress) || events != 3 {
 			t.Errorf("message %q and %d progress events, want %q and 3", shown, events, progress)
 		}
@@ -201,10 +201,10 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 			b.fake.Exit(id, 1)
 		}
 		b.wantAfter(2*time.Second, "ContainerCreating", "repo@local") // pull policy Always pulls again
-		b.full(1)
+		b.fullSync(1)
 		b.settle(time.Second)
 		if _, held := b.status("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
-			t.Errorf("after the deletion: held %v, %d pulls, events %q", held, s.active.Load(), b.events)
+			t.Errorf("after the deletion: present %v, %d pulls, events %q", held, s.active.Load(), b.events)
 		}
 	})
 }
@@ -213,14 +213,14 @@ func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
 	withImages(t, func(_ *testing.T, b *fixture, _ *imageStore) {
 		a := fenced(imagePod("slow"), 1)
 		b.start()
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.wantAfter(6*time.Minute, "repo@pulled")
 		b.stop()
 		b.start()
 		b.wantAfter(time.Second, "repo@pulled")
 		b.fake.Die("a", "LeaseExpired")
 		b.wantAfter(time.Second, "LeaseExpired")
-		b.full(2, a)
+		b.fullSync(2, a)
 		b.wantAfter(time.Second, "repo@local")
 	})
 }
@@ -231,7 +231,7 @@ func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
 		a := fast(imagePod("down"), 1)
 		a.Failover = true
 		b.start()
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.wantAfter(time.Second, "repo@local")
 		b.fake.Exit(b.running()[0], 1)
 		b.wantAfter(time.Hour, "repo@local")

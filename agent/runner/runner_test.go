@@ -26,24 +26,24 @@ import (
 )
 
 func TestPodStartsWhenAssignedAndStopsWhenUnassigned(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.settle(time.Second)
 		begin := time.Now()
-		b.full(1, fenced(pod("a"), 7))
+		b.fullSync(1, fenced(pod("a"), 7))
 		for len(b.running()) == 0 {
 			b.settle(time.Millisecond)
 		}
 		if took := time.Since(begin); took > 50*time.Millisecond {
 			t.Errorf("it took %v of fake time", took)
 		}
-		s := b.must("a", 7)
+		s := b.mustStatus("a", 7)
 		if s.Status.Phase != spec.PhaseRunning || !s.Status.Ready() || s.Status.PodIP != "127.77.1.1" || s.Stopped {
 			t.Errorf("status %+v", s)
 		}
-		b.full(1)
+		b.fullSync(1)
 		b.settle(2 * time.Second)
 		if _, ok := b.status("a", 7); ok || len(b.slots) != 0 || len(b.running()) != 0 || len(b.ips) != 0 {
-			t.Errorf("held %v, running %v, addresses %v after a full set without it", ok, b.running(), b.ips)
+			t.Errorf("present %v, running %v, addresses %v after a full sync without the pod", ok, b.running(), b.ips)
 		}
 		if files, _ := os.ReadDir(b.cfg.StateDir); len(files) != 0 {
 			t.Errorf("files left: %v", files)
@@ -52,43 +52,43 @@ func TestPodStartsWhenAssignedAndStopsWhenUnassigned(t *testing.T) {
 }
 
 func TestSpareOthersKeepsOnlyUnfencedPods(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1), fenced(pod("b"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1), fenced(pod("b"), 2))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
 		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}}) // the coordinator does not know pod a
 		b.settle(10 * time.Second)
 		if _, ok := b.status("a", 1); !ok || len(b.running()) != 2 {
-			t.Errorf("held %v, %d containers run, want those of a and c", ok, len(b.running()))
+			t.Errorf("present %v, %d containers run, want those of a and c", ok, len(b.running()))
 		}
 		b.r.Assign(runner.Assignments{Session: 2})
 		b.settle(10 * time.Second)
 		if _, ok := b.status("a", 1); ok || len(b.running()) != 1 {
-			t.Errorf("held %v, %d containers run, want that of c", ok, len(b.running()))
+			t.Errorf("present %v, %d containers run, want that of c", ok, len(b.running()))
 		}
 	})
 }
 
 func TestSparedPodYieldsToNewPodOfSameName(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		again := pod("b")
 		again.Name = pod("a").Name
 		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(again, 2)}})
 		b.settle(10 * time.Second)
 		if _, ok := b.status("a", 1); ok || len(b.running()) != 1 {
-			t.Errorf("the first is held: %v, %d containers run, want that of the second", ok, len(b.running()))
+			t.Errorf("the first is present: %v, %d containers run, want that of the second", ok, len(b.running()))
 		}
-		if s := b.must("b", 2); !s.Status.Ready() {
+		if s := b.mustStatus("b", 2); !s.Status.Ready() {
 			t.Errorf("the second is %+v", s.Status)
 		}
 	})
 }
 
 func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
 		b.settle(time.Second)
@@ -98,29 +98,29 @@ func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
 		b.r.Assign(runner.Assignments{Session: 1, Removed: []container.PodRef{{UID: "a", Epoch: 1}, {UID: "b", Epoch: 1}}})
 		b.settle(time.Second)
 		if _, ok := b.status("a", 1); ok || len(b.running()) != 2 {
-			t.Errorf("a held %v, running %v", ok, b.running())
+			t.Errorf("a present %v, running %v", ok, b.running())
 		}
-		b.full(0)
+		b.fullSync(0)
 		b.settle(time.Second)
 		if len(b.running()) != 2 {
-			t.Error("a full set of an older session was believed")
+			t.Error("a full sync from an older session was applied")
 		}
 	})
 }
 
 func TestStoppedIsReportedOnlyWhenDurableAndKeptUntilUnassigned(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		a := fast(pod("a"), 1)
 		a.Stop, a.StopReason = true, "drain"
 		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(10 * time.Second)
-		if s := b.must("a", 1); s.Stopped || len(b.running()) != 0 {
-			t.Errorf("stopped %v while it can not be stored, running %v", s.Stopped, b.running())
+		if s := b.mustStatus("a", 1); s.Stopped || len(b.running()) != 0 {
+			t.Errorf("stopped %v while the state cannot be saved, running %v", s.Stopped, b.running())
 		}
 		if n := strings.Count(b.log.String(), "cannot write pod state"); n != 1 {
 			t.Errorf("%d lines about the disk, want 1", n)
@@ -129,56 +129,56 @@ func TestStoppedIsReportedOnlyWhenDurableAndKeptUntilUnassigned(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.settle(3 * time.Second)
-		if s := b.must("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseRunning {
+		if s := b.mustStatus("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseRunning {
 			t.Errorf("stopped %v, phase %s", s.Stopped, s.Status.Phase)
 		}
 		for range 2 { // the stopped state survives an acknowledgement and a restart
 			b.r.Acked([]container.PodRef{{UID: "a", Epoch: 1}}, nil)
 			b.stop()
 			b.start()
-			b.full(2, fast(pod("a"), 1))
+			b.fullSync(2, fast(pod("a"), 1))
 			b.settle(5 * time.Second)
-			if s := b.must("a", 1); !s.Stopped || b.calls("StartContainer") != 1 {
+			if s := b.mustStatus("a", 1); !s.Stopped || b.calls("StartContainer") != 1 {
 				t.Fatalf("stopped %v, starts %d", s.Stopped, b.calls("StartContainer"))
 			}
 		}
-		b.full(3)
+		b.fullSync(3)
 		b.settle(2 * time.Second)
 		if _, ok := b.status("a", 1); ok {
-			t.Error("still held after a set without it")
+			t.Error("still present after a full sync without the pod")
 		}
 	})
 }
 
 func TestUnstartedPodCanStopOnFullDisk(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
 		for range 20 {
 			b.fake.FailNext("EnsurePod", syscall.ENOSPC)
 		}
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		if b.failures.Load() == 0 {
 			t.Error("Deps.Failed was not called")
 		}
 		a := fast(pod("a"), 1)
 		a.Stop, a.StopReason = true, "cannot-start"
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(5 * time.Second)
-		if s := b.must("a", 1); !s.Stopped {
-			t.Error("not stopped, though it never ran and nothing of it is on disk")
+		if s := b.mustStatus("a", 1); !s.Stopped {
+			t.Error("not stopped, although the pod never ran and has no state file")
 		}
 	})
 }
 
 func TestNewerEpochWaitsForTheOlder(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{TermTakes: 5 * time.Second}
 		}
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(pod("a"), 2)}})
 		renamed := pod("z")
@@ -189,11 +189,11 @@ func TestNewerEpochWaitsForTheOlder(t *testing.T) {
 			t.Errorf("%d sandboxes while the older epoch stops", n)
 		}
 		b.settle(3 * time.Second)
-		if s := b.must("a", 2); s.Status.Phase != spec.PhaseRunning || s.Status.PodIP != "127.77.1.1" {
+		if s := b.mustStatus("a", 2); s.Status.Phase != spec.PhaseRunning || s.Status.PodIP != "127.77.1.1" {
 			t.Errorf("the newer epoch: %+v", s.Status)
 		}
 		if _, ok := b.status("a", 1); ok {
-			t.Error("the older epoch is still held")
+			t.Error("the older epoch is still present")
 		}
 		if n := b.calls("EnsurePod z"); n != 0 {
 			t.Error("two pods of the same name are running")
@@ -202,10 +202,10 @@ func TestNewerEpochWaitsForTheOlder(t *testing.T) {
 }
 
 func TestAgentRestartTouchesNothing(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Readiness = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{}}, Period: time.Second}
-		b.full(1, fast(p, 1), fenced(pod("f"), 2))
+		b.fullSync(1, fast(p, 1), fenced(pod("f"), 2))
 		b.settle(time.Second)
 		row := b.rows[spec.ProbeID{PodUID: "a", Container: "web", Kind: spec.Readiness}]
 		if row.Address != b.ips["a"] || row.Address == "" || !row.Started || row.Adopted || row.Instance == "" {
@@ -213,14 +213,14 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		}
 		b.reports.Add(prober.Report{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess})
 		b.settle(time.Second)
-		before, calls := b.must("a", 1), len(b.fake.Calls())
+		before, calls := b.mustStatus("a", 1), len(b.fake.Calls())
 		if !before.Status.Ready() {
 			t.Fatalf("not ready: %+v", before.Status)
 		}
 		b.stop()
 		b.start()
 		b.settle(time.Minute) // without a coordinator
-		if after := b.must("a", 1); !reflect.DeepEqual(before, after) {
+		if after := b.mustStatus("a", 1); !reflect.DeepEqual(before, after) {
 			t.Errorf("status\n%+v\nwas\n%+v", after, before)
 		}
 		if n := len(b.fake.Calls()); n != calls {
@@ -235,26 +235,26 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		b.fake.Exit(b.running()[0], 1)
 		b.settle(time.Second)
 		if len(b.running()) != 2 {
-			t.Error("a crash is not answered without a coordinator")
+			t.Error("a crashed container was not restarted without a coordinator")
 		}
 	})
 }
 
 func TestFencedPodsAfterARebootWaitAndOthersDoNot(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1), fenced(pod("f"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1), fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.stop()
 		b.fake = containertest.NewFake() // a reboot leaves no containers
 		b.start()
 		b.settle(time.Minute)
-		if s := b.must("a", 1); s.Status.Phase != spec.PhaseRunning || s.Status.Containers[0].Restarts != 1 {
+		if s := b.mustStatus("a", 1); s.Status.Phase != spec.PhaseRunning || s.Status.Containers[0].Restarts != 1 {
 			t.Errorf("fast pod: %+v", s.Status)
 		}
 		if b.calls("EnsurePod f") != 0 {
 			t.Fatal("a fenced pod was started from disk")
 		}
-		b.full(2, fast(pod("a"), 1), fenced(pod("f"), 2))
+		b.fullSync(2, fast(pod("a"), 1), fenced(pod("f"), 2))
 		b.settle(time.Second)
 		if b.calls("EnsurePod f") != 1 || len(b.running()) != 2 {
 			t.Errorf("calls %v", b.fake.Calls())
@@ -263,19 +263,19 @@ func TestFencedPodsAfterARebootWaitAndOthersDoNot(t *testing.T) {
 }
 
 func TestFencedPodStartsAgainOnlyUnderALaterSession(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(4, fenced(pod("f"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(4, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.fake.Die("f", "LeaseExpired")
 		b.settle(time.Minute)
 		select {
 		case <-b.r.Reopen():
 		default:
-			t.Error("no new session is asked for")
+			t.Error("no new session was requested")
 		}
-		b.full(4, fenced(pod("f"), 2))
+		b.fullSync(4, fenced(pod("f"), 2))
 		b.settle(time.Minute)
-		s := b.must("f", 2)
+		s := b.mustStatus("f", 2)
 		if b.calls("StartContainer") != 1 || s.Stopped || s.Status.Phase != spec.PhaseRunning {
 			t.Fatalf("starts %d, status %+v", b.calls("StartContainer"), s)
 		}
@@ -286,9 +286,9 @@ func TestFencedPodStartsAgainOnlyUnderALaterSession(t *testing.T) {
 		b.start()
 		b.settle(time.Minute)
 		if b.calls("StartContainer") != 1 {
-			t.Fatal("a restart of the agent started it")
+			t.Fatal("the agent's restart started the pod")
 		}
-		b.full(5, fenced(pod("f"), 2))
+		b.fullSync(5, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		if b.calls("StartContainer") != 2 || len(b.running()) != 1 {
 			t.Errorf("starts %d, running %v", b.calls("StartContainer"), b.running())
@@ -302,32 +302,32 @@ func TestFencedPodStartsAgainOnlyUnderALaterSession(t *testing.T) {
 }
 
 func TestNewSessionClearsReopenRequest(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(4, fenced(pod("f"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(4, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.fake.Die("f", "LeaseExpired")
 		b.settle(time.Minute)
-		b.full(5, fenced(pod("f"), 2))
+		b.fullSync(5, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		select {
 		case <-b.r.Reopen():
-			t.Error("another session is asked for")
+			t.Error("another session was requested")
 		default:
 		}
 		if len(b.running()) != 1 {
-			t.Error("the pod does not go on")
+			t.Error("the pod did not resume")
 		}
 	})
 }
 
 func TestStartIsTriedAgainWhileTheLeaseIsShort(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.settle(time.Second)
 		for range 5 {
 			b.fake.FailNext("EnsurePod", fmt.Errorf("page: %w", container.ErrFenced))
 		}
 		b.refuse(true)
-		b.full(1, fenced(pod("f"), 2))
+		b.fullSync(1, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.refuse(false)
 		b.settle(1200 * time.Millisecond)
@@ -338,8 +338,8 @@ func TestStartIsTriedAgainWhileTheLeaseIsShort(t *testing.T) {
 }
 
 func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.fake.Die("a", "SupervisorDied")
 		b.settle(time.Minute)
@@ -353,7 +353,7 @@ func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
 }
 
 func TestStuckCallBlocksNoOtherPod(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(ref container.PodRef, _ container.ContainerConfig) containertest.Behaviour {
 			if strings.HasPrefix(ref.UID, "stuck") {
 				return containertest.Behaviour{StartTakes: time.Hour}
@@ -364,9 +364,9 @@ func TestStuckCallBlocksNoOtherPod(t *testing.T) {
 		for i := range 40 { // more than maxStarts
 			set = append(set, fast(pod(fmt.Sprintf("stuck%02d", i)), int64(i+1)))
 		}
-		b.full(1, set...)
+		b.fullSync(1, set...)
 		b.settle(time.Second)
-		b.full(1, append(set, fast(pod("good"), 100))...)
+		b.fullSync(1, append(set, fast(pod("good"), 100))...)
 		b.settle(10 * time.Second)
 		if len(b.running()) != 1 {
 			t.Errorf("running %v, want good to run despite the stuck pods", b.running())
@@ -381,18 +381,18 @@ func TestStuckCallBlocksNoOtherPod(t *testing.T) {
 }
 
 func TestWaitingForLeaseBlocksNoOtherPod(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.slotTakes = time.Second
 		var set []runner.Assignment
 		for i := range 40 { // more than maxStarts
 			set = append(set, fenced(pod(fmt.Sprintf("waits%02d", i)), int64(i+1)))
 		}
-		b.full(1, set...)
+		b.fullSync(1, set...)
 		b.settle(100 * time.Millisecond)
-		b.full(1, append(set, fast(pod("good"), 100))...)
+		b.fullSync(1, append(set, fast(pod("good"), 100))...)
 		b.settle(100 * time.Millisecond)
 		if len(b.running()) != 1 {
-			t.Errorf("running %v, want good to run before those that wait", b.running())
+			t.Errorf("running %v, want pod good to start before the waiting pods", b.running())
 		}
 		b.settle(time.Second)
 		if len(b.running()) != 41 {
@@ -402,8 +402,8 @@ func TestWaitingForLeaseBlocksNoOtherPod(t *testing.T) {
 }
 
 func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.stop()
 		b.fake.Silence(true)
@@ -434,12 +434,12 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 		}
 		b.start()
 		b.settle(1900 * time.Millisecond) // a listing without the pod is in flight
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(10 * time.Second)
-		if s := b.must("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
+		if s := b.mustStatus("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
-		b.full(1) // remove the pod while a listing that contains it is in flight
+		b.fullSync(1) // remove the pod while a listing that contains it is in flight
 		b.settle(10 * time.Second)
 		if n := b.calls("RemovePod"); n != 1 {
 			t.Errorf("removed %d times", n)
@@ -449,8 +449,8 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 }
 
 func TestUnknownPodIsReportedThenRemovedByFullSync(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		b.stop()
 		for _, uid := range []string{"a.1", "b.2"} { // one file gone, one damaged
@@ -470,37 +470,37 @@ func TestUnknownPodIsReportedThenRemovedByFullSync(t *testing.T) {
 			t.Errorf("%d lines about the damaged file, want 1", n)
 		}
 		if all, complete := b.r.All(t.Context()); len(all) != 2 || !complete || len(b.running()) != 2 {
-			t.Fatalf("held %v, complete %v, running %v", all, complete, b.running())
+			t.Fatalf("present %v, complete %v, running %v", all, complete, b.running())
 		}
-		b.full(2, fast(pod("a"), 1))
+		b.fullSync(2, fast(pod("a"), 1))
 		b.settle(2 * time.Second)
-		if s := b.must("a", 1); s.Status.Phase != spec.PhaseRunning || b.calls("StartContainer a/") != 1 {
+		if s := b.mustStatus("a", 1); s.Status.Phase != spec.PhaseRunning || b.calls("StartContainer a/") != 1 {
 			t.Errorf("a: %+v, calls %v", s.Status, b.fake.Calls())
 		}
 		if _, ok := b.status("b", 2); ok || len(b.running()) != 1 {
-			t.Errorf("b held %v, running %v", ok, b.running())
+			t.Errorf("b present %v, running %v", ok, b.running())
 		}
 	})
 }
 
 func TestNotYoursReplyStopsPod(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}, {UID: "x", Epoch: 9}})
 		b.settle(2 * time.Second)
 		if said, err := b.r.Next(t.Context(), 100); err != nil || len(said) != 1 || !said[0].Stopped {
-			t.Errorf("said %+v, %v; want that it has stopped", said, err)
+			t.Errorf("reported %+v, %v; want a stopped pod", said, err)
 		}
 		if _, ok := b.status("a", 1); ok || len(b.running()) != 0 {
-			t.Errorf("held %v, running %v", ok, b.running())
+			t.Errorf("present %v, running %v", ok, b.running())
 		}
 	})
 }
 
 func TestLatestStatusIsResentUntilAcknowledged(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		first, err := b.r.Next(t.Context(), 100)
 		if err != nil || len(first) != 2 || first[0].Status.Phase != spec.PhaseRunning || first[1].Status.Phase != spec.PhaseRunning {
@@ -514,18 +514,18 @@ func TestLatestStatusIsResentUntilAcknowledged(t *testing.T) {
 		}
 		b.r.Acked([]container.PodRef{{UID: "b", Epoch: 2}}, nil)
 		if s, err := b.r.Next(ctx, 100); err == nil {
-			t.Errorf("%+v without news", s)
+			t.Errorf("reported %+v without a change", s)
 		}
 	})
 }
 
 // Rules 5.1.1, 3.2.1 and 8.1.
 func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "$(FILE)", "$(POD)", "$$x"}}}}
 		p.Spec.Containers[0].Env = []spec.EnvVar{{Name: "FILE", Value: "/x"}, {Name: "POD", FieldPath: "metadata.name"}}
-		b.full(1, fast(p, 1))
+		b.fullSync(1, fast(p, 1))
 		b.settle(time.Second)
 		id := spec.ProbeID{PodUID: "a", Container: "web", Kind: spec.Liveness}
 		row := b.rows[id]
@@ -542,7 +542,7 @@ func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 		}
 		a := fast(p, 1)
 		a.Stop = true
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(time.Second)
 		if len(b.rows) != 0 {
 			t.Errorf("rows left: %v", b.rows)
@@ -551,57 +551,57 @@ func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 }
 
 func TestShorterGraceShortensAStop(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{TermTakes: -1}
 		}
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		deleted := pod("a")
 		deleted.DeleteTime, deleted.DeleteGrace = time.Now(), time.Hour
 		a := fast(deleted, 1)
 		a.Stop = true
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(10 * time.Second)
 		sooner := *deleted
 		sooner.DeleteGrace = 0
 		a.Pod = &sooner
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(3 * time.Second)
-		if s := b.must("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseFailed {
+		if s := b.mustStatus("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseFailed {
 			t.Errorf("stopped %v, phase %s", s.Stopped, s.Status.Phase)
 		}
 	})
 }
 
 func TestFinishedPodDoesNotRerunAfterStateLoss(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		job := fast(pod("job"), 1)
 		job.Finished = true
-		b.full(1, job)
+		b.fullSync(1, job)
 		b.settle(5 * time.Second)
 		if _, ok := b.status("job", 1); ok || len(b.fake.Calls()) > b.calls("List") {
-			t.Errorf("held %v, calls %v", ok, b.fake.Calls())
+			t.Errorf("present %v, calls %v", ok, b.fake.Calls())
 		}
 		deleted, stopped := job, fast(pod("other"), 2)
 		deleted.Pod.DeleteTime = time.Now()
 		stopped.Finished, stopped.Stop = true, true
-		b.full(1, deleted, stopped)
+		b.fullSync(1, deleted, stopped)
 		b.settle(5 * time.Second)
-		if d, s := b.must("job", 1), b.must("other", 2); !d.Stopped || !s.Stopped || b.calls("StartContainer") != 0 {
+		if d, s := b.mustStatus("job", 1), b.mustStatus("other", 2); !d.Stopped || !s.Stopped || b.calls("StartContainer") != 0 {
 			t.Errorf("the deleted one has stopped: %v, the other: %v; calls %v", d.Stopped, s.Stopped, b.fake.Calls())
 		}
 	})
 }
 
 func TestBadAssignmentsAreRefused(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		for _, a := range []runner.Assignment{fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1)} {
-			b.full(1, a)
+			b.fullSync(1, a)
 		}
 		crowd := pod("a")
 		crowd.Spec.Containers = make([]spec.Container, container.MaxContainers+1)
-		b.full(1, fast(crowd, 1))
+		b.fullSync(1, fast(crowd, 1))
 		b.settle(time.Second)
 		if all, _ := b.r.All(t.Context()); len(all) != 0 || strings.Count(b.log.String(), "assignment refused") != 5 {
 			t.Errorf("held %v, log:\n%s", all, b.log)
@@ -614,7 +614,7 @@ func TestFencedPodsNeedALease(t *testing.T) {
 		b := newFixture(t)
 		b.leased = false
 		b.start()
-		b.full(1, fenced(pod("f"), 1))
+		b.fullSync(1, fenced(pod("f"), 1))
 		b.settle(time.Second)
 		if b.calls("EnsurePod") != 0 || !b.hasEvent("FailedCreatePodSandBox ensure sandbox: fenced pods: not supported") {
 			t.Errorf("calls %v, events %v", b.fake.Calls(), b.events)
@@ -624,11 +624,11 @@ func TestFencedPodsNeedALease(t *testing.T) {
 }
 
 func TestLogsAndExecFindTheInstance(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(_ container.PodRef, c container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{Output: []string{fmt.Sprintf("attempt %d", c.Attempt)}}
 		}
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		logs := func(previous bool) (string, error) {
 			var out bytes.Buffer
@@ -647,13 +647,13 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 			t.Errorf("previous logs %q, %v", old, err)
 		}
 		if err := b.r.Logs(t.Context(), "a", "x", false, container.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
-			t.Errorf("logs of no container: %v", err)
+			t.Errorf("logs of an unknown container: %v", err)
 		}
 		if _, err := b.r.Exec(t.Context(), "a", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard, Argv: []string{"true"}}); err != nil {
 			t.Errorf("exec: %v", err)
 		}
 		if _, err := b.r.Exec(t.Context(), "b", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, runner.ErrNotFound) {
-			t.Errorf("exec in no pod: %v", err)
+			t.Errorf("exec in an unknown pod: %v", err)
 		}
 	})
 }
@@ -664,19 +664,19 @@ func TestPodStartsOnlyWithItsHostPortsPublished(t *testing.T) {
 		p.Spec.Containers[0].Ports = []spec.Port{{Number: 8080, Protocol: "TCP", HostPort: 80}, {Number: 8081, Protocol: "TCP"}}
 		return p
 	}
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.published = map[string][]spec.Port{}
 		b.start()
 		p := publishing()
-		b.full(1, fast(p, 1))
+		b.fullSync(1, fast(p, 1))
 		b.settle(time.Second)
 		if got := b.published[p.UID]; len(got) != 1 || got[0].Protocol != "TCP" || got[0].HostPort != 80 || got[0].Number != 8080 {
 			t.Errorf("published %v", got)
 		}
 	})
-	on(t, func(t *testing.T, b *fixture) {
-		b.full(1, fast(publishing(), 1))
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fullSync(1, fast(publishing(), 1))
 		b.settle(time.Second)
 		if !b.hasEvent("hostPort 80: this node has no pod network") {
 			t.Errorf("events %v", b.events)
@@ -685,21 +685,21 @@ func TestPodStartsOnlyWithItsHostPortsPublished(t *testing.T) {
 }
 
 func TestFinishedPodReleasesItsAddress(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.RestartPolicy = spec.RestartNever
-		b.full(1, fast(p, 1))
+		b.fullSync(1, fast(p, 1))
 		b.settle(time.Second)
 		if b.ips["a"] == "" {
-			t.Fatal("it has no address")
+			t.Fatal("the pod has no address")
 		}
 		b.fake.Exit(b.running()[0], 0)
 		b.settle(time.Second)
-		if s := b.must("a", 1); len(b.ips) != 0 || s.Status.Phase != spec.PhaseSucceeded || b.calls("RemovePod") != 0 {
+		if s := b.mustStatus("a", 1); len(b.ips) != 0 || s.Status.Phase != spec.PhaseSucceeded || b.calls("RemovePod") != 0 {
 			t.Errorf("addresses %v, phase %s, calls %v", b.ips, s.Status.Phase, b.fake.Calls())
 		}
 		if _, err := b.r.Dial(t.Context(), "a", 80); !errors.Is(err, container.ErrNotRunning) {
-			t.Errorf("a connection to it, which may reach another pod: %v", err)
+			t.Errorf("dialing the finished pod, whose address may be reused: %v", err)
 		}
 		b.stop()
 		b.start()
@@ -711,15 +711,15 @@ func TestFinishedPodReleasesItsAddress(t *testing.T) {
 }
 
 func TestRestartedAgentReleasesAddressOfFinishedPod(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		a := fast(pod("a"), 1)
 		a.Stop = true
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		address := b.ips["a"]
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(time.Minute)
-		if s := b.must("a", 1); !s.Stopped || address == "" || len(b.ips) != 0 {
+		if s := b.mustStatus("a", 1); !s.Stopped || address == "" || len(b.ips) != 0 {
 			t.Fatalf("stopped %v, addresses %v", s.Stopped, b.ips)
 		}
 		b.stop()
@@ -733,12 +733,12 @@ func TestRestartedAgentReleasesAddressOfFinishedPod(t *testing.T) {
 }
 
 func TestPodAssignedDuringFirstListingStartsPromptly(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.listTakes = 100 * time.Millisecond
 		b.start()
 		b.settle(b.listTakes / 2)
-		b.full(1, fast(pod("a"), 1))
+		b.fullSync(1, fast(pod("a"), 1))
 		if b.settle(time.Second); len(b.running()) != 1 {
 			t.Errorf("running %v", b.running())
 		}
@@ -746,13 +746,13 @@ func TestPodAssignedDuringFirstListingStartsPromptly(t *testing.T) {
 }
 
 func TestSharedPortCausesWarning(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		one, two := pod("a"), pod("b")
 		one.Spec.Containers[0].Ports = []spec.Port{{Number: 8080}}
 		two.Spec.Containers[0].Ports = []spec.Port{{Number: 8080}}
-		b.full(1, fast(one, 1))
+		b.fullSync(1, fast(one, 1))
 		b.settle(time.Second)
-		b.full(1, fast(one, 1), fast(two, 2))
+		b.fullSync(1, fast(one, 1), fast(two, 2))
 		b.settle(time.Second)
 		if !b.hasEvent("pod-b  Warning PortShared port 8080 is declared by pod default/pod-a on this node too") {
 			t.Errorf("events %v", b.events)
@@ -761,12 +761,12 @@ func TestSharedPortCausesWarning(t *testing.T) {
 }
 
 func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		var set []runner.Assignment
 		for i := range 50 {
 			set = append(set, fast(pod(fmt.Sprintf("p%02d", i)), int64(i+1)))
 		}
-		b.full(1, set...)
+		b.fullSync(1, set...)
 		b.settle(5 * time.Second)
 		all, err := b.r.Next(t.Context(), 1000)
 		if err != nil || len(all) != 50 {
@@ -775,20 +775,20 @@ func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
 		for _, s := range all {
 			b.r.Acked([]container.PodRef{{UID: s.UID, Epoch: s.Epoch}}, nil)
 		}
-		before := stamps(t, b.cfg.StateDir)
+		before := inodes(t, b.cfg.StateDir)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		if s, err := b.r.Next(ctx, 1000); err == nil {
-			t.Errorf("%d statuses in calm", len(s))
+			t.Errorf("%d statuses while idle", len(s))
 		}
-		if after := stamps(t, b.cfg.StateDir); !reflect.DeepEqual(before, after) {
-			t.Error("state files were written in calm")
+		if after := inodes(t, b.cfg.StateDir); !reflect.DeepEqual(before, after) {
+			t.Error("state files were written while idle")
 		}
 	})
 }
 
-// stamps returns the inode number of each file in dir. Rewriting a file changes its inode.
-func stamps(t *testing.T, dir string) map[string]uint64 {
+// inodes returns the inode number of each file in dir. Rewriting a file changes its inode.
+func inodes(t *testing.T, dir string) map[string]uint64 {
 	t.Helper()
 	all := map[string]uint64{}
 	entries, err := os.ReadDir(dir)
@@ -806,7 +806,7 @@ func stamps(t *testing.T, dir string) map[string]uint64 {
 }
 
 func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		var used atomic.Int64
 		b.fake.Volumes = func(_ container.PodRef, name string) int64 {
 			if name == "small" {
@@ -819,15 +819,15 @@ func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 			{Name: "small", EmptyDir: &spec.EmptyDir{SizeLimit: 3 << 20}}, {Name: "any", EmptyDir: &spec.EmptyDir{}},
 			{Name: "memory", EmptyDir: &spec.EmptyDir{SizeLimit: 1, Memory: true}}, {Name: "host", HostPath: "/"},
 		}
-		b.full(1, fast(p, 1), fast(pod("b"), 2))
+		b.fullSync(1, fast(p, 1), fast(pod("b"), 2))
 		used.Store(3 << 20)
 		b.settle(time.Minute)
-		if s := b.must("a", 1); s.Status.Phase != spec.PhaseRunning {
+		if s := b.mustStatus("a", 1); s.Status.Phase != spec.PhaseRunning {
 			t.Fatalf("%+v at its limit", s.Status)
 		}
 		used.Add(1)
 		b.settle(30 * time.Second)
-		s := b.must("a", 1)
+		s := b.mustStatus("a", 1)
 		if s.Status.Phase != spec.PhaseFailed || s.Status.Reason != "Evicted" || s.Status.Message != `Usage of EmptyDir volume "small" exceeds the limit "3Mi".` {
 			t.Errorf("%+v", s.Status)
 		}
@@ -841,12 +841,12 @@ func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 }
 
 func TestLocalPodsReportsLiveBindings(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		a, c := fast(pod("a"), 1), fast(pod("c"), 3)
-		b.full(1, a, fenced(pod("b"), 2), c)
+		b.fullSync(1, a, fenced(pod("b"), 2), c)
 		b.settle(time.Second)
 		c.Stop, c.StopReason = true, "drain"
-		b.full(1, a, fenced(pod("b"), 2), c)
+		b.fullSync(1, a, fenced(pod("b"), 2), c)
 		b.settle(10 * time.Second)
 		is := func() map[string]spec.LocalPod {
 			all := map[string]spec.LocalPod{}
@@ -862,22 +862,22 @@ func TestLocalPodsReportsLiveBindings(t *testing.T) {
 		}
 		b.refuse(true) // the deadline has passed, but the process is still listed
 		if got := is()["b"]; got.Live {
-			t.Errorf("live by its process alone: %v", got)
+			t.Errorf("live only because its process runs: %v", got)
 		}
 		if got := is()["a"]; !got.Live {
-			t.Errorf("a fast pod that runs: %v", got)
+			t.Errorf("a running fast pod is not live: %v", got)
 		}
 	})
 }
 
 func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
 		a := fast(pod("a"), 1)
 		a.Pod.Spec.RestartPolicy = spec.RestartNever
-		b.full(1, a)
+		b.fullSync(1, a)
 		if b.settle(10 * time.Second); len(b.running()) != 0 {
 			t.Fatal("started without a record")
 		}
@@ -891,12 +891,12 @@ func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
 }
 
 func TestNeverPodWithLostStateFails(t *testing.T) {
-	on(t, func(t *testing.T, b *fixture) {
+	withFixture(t, func(t *testing.T, b *fixture) {
 		a := fast(pod("a"), 1)
 		a.Pod.Spec.RestartPolicy, a.MayHaveStarted = spec.RestartNever, true
-		b.full(1, a)
+		b.fullSync(1, a)
 		b.settle(time.Minute)
-		if s := b.must("a", 1); s.Status.Phase != spec.PhaseFailed || b.calls("EnsurePod") != 0 {
+		if s := b.mustStatus("a", 1); s.Status.Phase != spec.PhaseFailed || b.calls("EnsurePod") != 0 {
 			t.Errorf("phase %s, calls %v", s.Status.Phase, b.fake.Calls())
 		}
 	})

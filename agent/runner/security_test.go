@@ -27,14 +27,14 @@ func TestContainerSecurityContextOverridesPod(t *testing.T) {
 	}
 	if !slices.Equal(cfg.AddCapabilities, []string{"NET_BIND_SERVICE"}) || !slices.Equal(cfg.DropCapabilities, []string{"ALL"}) ||
 		!cfg.ReadOnlyRoot || !cfg.NoNewPrivileges || !cfg.SeccompDefault {
-		t.Errorf("config %+v lacks what the pod asks for", cfg)
+		t.Errorf("config %+v lacks the pod's settings", cfg)
 	}
 	if cfg.Limits.MilliCPU != 200 || cfg.Limits.CPURequest != 100 || cfg.Limits.MemoryBytes != 1<<20 {
 		t.Errorf("limits %+v", cfg.Limits)
 	}
 	c.Security = spec.ContainerSecurity{Seccomp: "Unconfined", AllowPrivilegeEscalation: &yes, RunAsNonRoot: &no}
 	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); refused != "" || cfg.SeccompDefault || cfg.NoNewPrivileges {
-		t.Errorf("config %+v, %s: has what the container switched off", cfg, refused)
+		t.Errorf("config %+v, %s: has a setting that the container disabled", cfg, refused)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 		"default user":        {runAs: 1234, want: "--run-as: user 1234 owns " + dirs[1]},
 		"group":               {pod: spec.PodSecurity{RunAsGroup: id(5678)}, want: "runAsGroup: group 5678 owns " + dirs[1]},
 		"supplemental group":  {pod: spec.PodSecurity{SupplementalGroups: []int64{1, 5678}}, want: "supplementalGroups: group 5678 owns " + dirs[1]},
-		"group of volumes":    {pod: spec.PodSecurity{FSGroup: id(5678)}, want: "fsGroup: group 5678 owns " + dirs[1]},
+		"fsGroup":             {pod: spec.PodSecurity{FSGroup: id(5678)}, want: "fsGroup: group 5678 owns " + dirs[1]},
 	} {
 		for _, allowed := range []bool{false, true} {
 			p := pod("u1")

@@ -22,7 +22,7 @@ func TestPodAboveItsEphemeralStorageIsEvicted(t *testing.T) {
 			p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}
 			b.run(p)
 			b.settle(15 * time.Second)
-			if s := b.must("a", 1).Status; s.Message != want || (s.Reason == "Evicted") != (want != "") {
+			if s := b.mustStatus("a", 1).Status; s.Message != want || (s.Reason == "Evicted") != (want != "") {
 				t.Errorf("%s: %q, want %q", s.Reason, s.Message, want)
 			}
 		})

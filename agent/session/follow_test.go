@@ -16,7 +16,7 @@ func askFollow(id uint64, q *agentv1.FollowAsk) *agentv1.ConnectResponse {
 }
 
 func TestFollowStreamsAttemptsUntilClientLeaves(t *testing.T) {
-	bubble(t, func(w *world) { w.attempts, w.unfollowed = make(chan spec.ProbeAttempt), make(chan struct{}) }, func(w *world) {
+	withSession(t, func(w *world) { w.attempts, w.unfollowed = make(chan spec.ProbeAttempt), make(chan struct{}) }, func(w *world) {
 		w.link(1).send(askFollow(1, &agentv1.FollowAsk{Uid: "u", Container: "c", Kind: musterv1.ProbeKind_PROBE_KIND_READINESS}))
 		synctest.Wait()
 		pieces := func() []*agentv1.AnswerRequest {

@@ -36,7 +36,7 @@ func askForward(id uint64, uid string) *agentv1.ConnectResponse {
 }
 
 func TestPortForwardCopiesDataAndSupportsHalfClose(t *testing.T) {
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.input = []*agentv1.InteractResponse{
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("one ")}},
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("two")}},
@@ -66,21 +66,21 @@ func TestPortForwardCopiesDataAndSupportsHalfClose(t *testing.T) {
 		var text []byte
 		for _, m := range c {
 			if len(m.GetStdout()) > chunkBytes {
-				t.Errorf("a piece of %d bytes", len(m.GetStdout()))
+				t.Errorf("a chunk of %d bytes", len(m.GetStdout()))
 			}
 			text = append(text, m.GetStdout()...)
 		}
 		if len(text) != chunkBytes+7 || string(text[:7]) != "one two" {
-			t.Errorf("%d bytes came, %q first", len(text), text[:min(7, len(text))])
+			t.Errorf("received %d bytes, starting with %q", len(text), text[:min(7, len(text))])
 		}
 		if c := w.commands[2]; len(c) != 1 || c[0].GetError().GetReason() != "NOT_FOUND" {
-			t.Errorf("in no pod: %v", c)
+			t.Errorf("unknown pod: %v", c)
 		}
 	})
 }
 
 func TestPortForwardReportsDialError(t *testing.T) {
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.dial = func(context.Context, int) (container.Conn, error) {
 			return nil, fmt.Errorf("%w: nothing listens there", container.ErrCannotConnect)
 		}
@@ -97,7 +97,7 @@ func TestPortForwardReportsDialError(t *testing.T) {
 
 func TestPortForwardClosesWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		ended = make(chan struct{})
 		for range maxInbox / chunkBytes { // fill the inbox
 			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})

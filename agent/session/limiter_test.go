@@ -25,10 +25,10 @@ func (w *world) restartReports(n int) (reports []*agentv1.RestartWord) {
 
 func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 	held := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
-	bubble(t, func(w *world) { w.allReports = []spec.RestartReport{held} }, func(w *world) {
+	withSession(t, func(w *world) { w.allReports = []spec.RestartReport{held} }, func(w *world) {
 		l := w.links[0]
 		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 || !got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
-			t.Fatalf("at the start: %v, want what there is to say of all", got)
+			t.Fatalf("at the start: %v, want the reports of all pods", got)
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
 			{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
@@ -44,7 +44,7 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 			t.Errorf("then: %v", got)
 		}
 		if w.cutOff != 0 {
-			t.Error("cut off while the session is open")
+			t.Error("disconnected while the session is open")
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
 			{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)},
@@ -54,16 +54,16 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		cutOff, links, told := w.cutOff, len(w.links), len(w.permits)
 		w.mu.Unlock()
 		if cutOff != 1 || links != 2 || told != 1 {
-			t.Errorf("cut off %d times, %d sessions, told %d times; want what is out of bounds to end the session", cutOff, links, told)
+			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, told)
 		}
 		if got := w.restartReports(1); len(got) != 1 || got[0].GetVersion() != 4 {
-			t.Errorf("in the next session: %v, want all once more", got)
+			t.Errorf("in the next session: %v, want all reports again", got)
 		}
 	})
 }
 
 func TestAssignmentCarriesLimitRestarts(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		pod := &musterv1.Pod{Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "a", Uid: "u1"}, Spec: &musterv1.PodSpec{}}
 		w.assign(w.links[0], &agentv1.Assignments{Assignments: []*agentv1.Assignment{
 			{Pod: pod, Epoch: 1, Class: musterv1.FailoverClass_FAILOVER_CLASS_FAST, Guarded: true},

@@ -24,7 +24,7 @@ func member(name, cidr string) *agentv1.NetworkNode {
 
 func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 	var told []string
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.network = func(n Network) {
 			var nodes []string
 			for _, m := range n.Nodes {
@@ -62,11 +62,11 @@ func TestInvalidNetworkUpdateIsRefused(t *testing.T) {
 		n    *agentv1.Network
 		says string
 	}{
-		"a change first":       {&agentv1.Network{}, "before the full sync"},
-		"an own that is none":  {&agentv1.Network{Full: true, PodCidr: "x"}, "pod_cidr"},
-		"a pool that is none":  {&agentv1.Network{Full: true, ClusterCidr: "10.0.0.0"}, "cluster_cidr"},
-		"a node nowhere":       {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address"},
-		"a node with no range": {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}}, "node a: pod_cidr"},
+		"an update before the full sync": {&agentv1.Network{}, "before the full sync"},
+		"invalid pod CIDR":               {&agentv1.Network{Full: true, PodCidr: "x"}, "pod_cidr"},
+		"invalid cluster CIDR":           {&agentv1.Network{Full: true, ClusterCidr: "10.0.0.0"}, "cluster_cidr"},
+		"a node without an address":      {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address"},
+		"a node without a CIDR":          {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}}, "node a: pod_cidr"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var p networkParts
@@ -87,6 +87,6 @@ func TestNodesOfTheNetworkAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.gather(&agentv1.Network{Nodes: []*agentv1.NetworkNode{member("one more", "10.0.0.0/24")}}); err == nil {
-		t.Error("one node too many was taken")
+		t.Error("one node too many was accepted")
 	}
 }

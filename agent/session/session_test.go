@@ -239,8 +239,8 @@ func attempt(second int64) spec.Attempt {
 	return spec.Attempt{Start: time.Unix(second, 0), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, CPU: -1, Lag: -1}
 }
 
-// bubble runs f with a running Session in a synctest bubble.
-func bubble(t *testing.T, prepare, f func(w *world)) {
+// withSession runs f with a running Session in a synctest bubble.
+func withSession(t *testing.T, prepare, f func(w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
@@ -279,7 +279,7 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 			t.Errorf("it took %v to stop", took)
 		}
 		if up, _ := w.s.Up(); up {
-			t.Error("it is up after its end")
+			t.Error("the session is up after Run has returned")
 		}
 		server.Stop()
 		synctest.Wait()
@@ -433,7 +433,7 @@ func (w *world) link(n int) *link {
 	return w.links[n-1]
 }
 
-func (w *world) opened() int {
+func (w *world) sessionCount() int {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -467,7 +467,7 @@ func liveness(p *spec.Pod) spec.ProbeID {
 }
 
 func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		l := w.link(1)
 		if h := l.hello; h.GetNode() != "node-1" || h.GetInstance() != "i" || h.GetBootId() != "b" || h.GetSession() != 1 ||
 			h.GetVersion() != "1.2.3" || h.GetFacts().GetAddress() != "192.0.2.1" || h.GetGeneration() != 0 {
@@ -481,7 +481,7 @@ func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 		}
 		said := w.received(l)
 		if len(said) != 1 || !said[0].GetStatuses().GetComplete() || said[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
-			t.Errorf("said %v, want the whole of what is held", said)
+			t.Errorf("sent %v, want the statuses of all local pods", said)
 		}
 		// The next Hello carries the generation from the last Welcome.
 		l.ended <- status.Error(codes.Unavailable, "restart")
@@ -493,7 +493,7 @@ func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 }
 
 func TestARenewalGoesOutEveryInterval(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		time.Sleep(10*renewEvery + renewEvery/2)
 		synctest.Wait()
 		// Expect one renewal at the start, one after the full sync, and one per interval.
@@ -518,7 +518,7 @@ func TestARenewalGoesOutEveryInterval(t *testing.T) {
 
 func TestPartialFullSyncIsNotApplied(t *testing.T) {
 	p, q := pod("a"), pod("b")
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			l.assign(&agentv1.Assignments{Full: true, More: true, Assignments: []*agentv1.Assignment{assignment(p, 5, 1)}})
@@ -528,7 +528,7 @@ func TestPartialFullSyncIsNotApplied(t *testing.T) {
 		time.Sleep(2 * renewEvery)
 		l := w.link(1)
 		if r := w.renewals[len(w.renewals)-1]; r.GetHeld() || len(w.assigned) != 0 || len(w.received(l)) != 0 {
-			t.Errorf("half a set is held: %v, assigned %v", r, w.assigned)
+			t.Errorf("a partial full sync was applied: %v, assigned %v", r, w.assigned)
 		}
 		n := len(w.renewals)
 		w.assign(l, &agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{assignment(q, 6, 4)}})
@@ -537,7 +537,7 @@ func TestPartialFullSyncIsNotApplied(t *testing.T) {
 			t.Errorf("assigned %+v", w.assigned)
 		}
 		if len(w.renewals) != n+1 || !w.renewals[n].GetHeld() {
-			t.Error("the full set is not followed by a renewal at once")
+			t.Error("no renewal immediately after the full sync")
 		}
 	})
 }
@@ -545,7 +545,7 @@ func TestPartialFullSyncIsNotApplied(t *testing.T) {
 func TestAssignmentCarriesFinished(t *testing.T) {
 	done, runs := assignment(pod("a"), 5, 1), assignment(pod("b"), 6, 4)
 	done.Finished = true
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			l.assign(&agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{done, runs}})
@@ -560,7 +560,7 @@ func TestAssignmentCarriesFinished(t *testing.T) {
 }
 
 func TestSessionReopensIfFullSyncTimesOut(t *testing.T) {
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			return nil
@@ -578,11 +578,11 @@ func TestSessionWaitsForWelcomeUntilTimeout(t *testing.T) {
 		welcome  time.Duration
 		sessions int
 	}{
-		"in time":  {welcomeTimeout - time.Millisecond, 1},
+		"on time":  {welcomeTimeout - time.Millisecond, 1},
 		"too late": {welcomeTimeout + time.Millisecond, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			withSession(t, func(w *world) {
 				w.opening = func(l *link) error {
 					select {
 					case <-time.After(tc.welcome):
@@ -600,14 +600,14 @@ func TestSessionWaitsForWelcomeUntilTimeout(t *testing.T) {
 }
 
 func TestSessionStaysOpenAfterFullSync(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		time.Sleep(10 * fullSyncTimeout)
 		w.link(1)
 	})
 }
 
 func TestSecondFullSyncEndsSession(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		w.assign(w.link(1), &agentv1.Assignments{Full: true})
 		if _, err := w.s.Up(); err == nil || !strings.Contains(err.Error(), "second full sync") {
 			t.Errorf("ended with %v", err)
@@ -623,7 +623,7 @@ func TestShortSessionsBackOff(t *testing.T) {
 			l.welcome()
 			return status.Error(codes.Internal, "no")
 		},
-		"on an assignment that is not understood": func(l *link) error {
+		"on an invalid assignment": func(l *link) error {
 			l.welcome()
 			l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{
 				Assignments: &agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{bad}},
@@ -633,10 +633,10 @@ func TestShortSessionsBackOff(t *testing.T) {
 		"refused": func(*link) error { return status.Error(codes.PermissionDenied, "no") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) { w.opening = opening }, func(w *world) {
+			withSession(t, func(w *world) { w.opening = opening }, func(w *world) {
 				time.Sleep(time.Minute)
 				// The pauses are random, with a limit that doubles from 0.1 s to 5 s. That gives about 31 attempts in a minute.
-				if n := w.opened(); n < 10 || n > 100 {
+				if n := w.sessionCount(); n < 10 || n > 100 {
 					t.Errorf("%d sessions in a minute", n)
 				}
 			})
@@ -645,7 +645,7 @@ func TestShortSessionsBackOff(t *testing.T) {
 }
 
 func TestStableSessionReconnectsImmediately(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		for n := 1; n <= 5; n++ {
 			time.Sleep(10 * time.Second)
 			w.link(n).ended <- status.Error(codes.Unavailable, "restart")
@@ -656,7 +656,7 @@ func TestStableSessionReconnectsImmediately(t *testing.T) {
 }
 
 func TestAFencedPodThatNeedsANewSessionGetsOne(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		time.Sleep(10 * time.Second)
 		w.link(1)
 		w.reopen <- struct{}{}
@@ -666,7 +666,7 @@ func TestAFencedPodThatNeedsANewSessionGetsOne(t *testing.T) {
 }
 
 func TestAMachineThatHasLostItsAddressOpensANewSession(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		time.Sleep(10 * time.Second)
 		w.link(1)
 		w.moved <- struct{}{}
@@ -677,7 +677,7 @@ func TestAMachineThatHasLostItsAddressOpensANewSession(t *testing.T) {
 
 func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
 	for _, takes := range []bool{true, false} {
-		bubble(t, func(w *world) {
+		withSession(t, func(w *world) {
 			w.opening = func(l *link) error {
 				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), TakesFacts: takes}
 				l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}})
@@ -692,7 +692,7 @@ func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
 			defer w.mu.Unlock()
 			reported := slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetFacts().GetAddress() == "192.0.2.1" })
 			if reported != takes {
-				t.Errorf("reported %v to a coordinator that takes facts: %v", reported, takes)
+				t.Errorf("reported %v; the coordinator accepts node info: %v", reported, takes)
 			}
 		})
 	}
@@ -700,7 +700,7 @@ func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
 
 func TestResultsAreAttachedToRenewals(t *testing.T) {
 	p := pod("a")
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		l := w.link(1)
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
 		w.received(l)
@@ -717,14 +717,14 @@ func TestResultsAreAttachedToRenewals(t *testing.T) {
 			t.Errorf("renewals had the results of handles %v", got)
 		}
 		if said := w.received(l); len(said) != 0 {
-			t.Errorf("the other stream had %v", said)
+			t.Errorf("the main stream had %v", said)
 		}
 	})
 }
 
 func TestLargeResultBatchesUseMainStream(t *testing.T) {
 	p := pod("a")
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		l := w.link(1)
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
 		w.received(l)
@@ -738,7 +738,7 @@ func TestLargeResultBatchesUseMainStream(t *testing.T) {
 			results += len(m.GetResults().GetHandle())
 		}
 		if results != 5000 {
-			t.Errorf("the other stream had %d results", results)
+			t.Errorf("the main stream had %d results", results)
 		}
 		for _, r := range w.renewals[n:] {
 			if r.GetResults() != nil {
@@ -750,7 +750,7 @@ func TestLargeResultBatchesUseMainStream(t *testing.T) {
 
 func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 	p := pod("a")
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			time.Sleep(time.Second)
@@ -783,7 +783,7 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 			}
 		}
 		if results != maxQueuedAttempts || dropped != 10 || base.Unix() != 10 {
-			t.Errorf("%d results from %v on, %d dropped", results, base.Unix(), dropped)
+			t.Errorf("%d results starting at %v, %d dropped", results, base.Unix(), dropped)
 		}
 	})
 }
@@ -805,7 +805,7 @@ func TestTheCountOfDroppedResultsWaitsForABatch(t *testing.T) {
 func TestVerdictsAreSentImmediatelyAndInEachSession(t *testing.T) {
 	p := pod("a")
 	state := spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			l.assign(&agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
@@ -825,13 +825,13 @@ func TestVerdictsAreSentImmediatelyAndInEachSession(t *testing.T) {
 			return handles
 		}
 		if got := changes(l); !slices.Equal(got, []uint32{7}) { // no time has passed
-			t.Errorf("changes of %v", got)
+			t.Errorf("changes for handles %v", got)
 		}
 		w.states = []spec.ProbeState{state}
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Millisecond)
 		if got := changes(w.link(2)); !slices.Equal(got, []uint32{7}) {
-			t.Errorf("in the next session, changes of %v", got)
+			t.Errorf("in the next session, changes for handles %v", got)
 		}
 	})
 }
@@ -845,7 +845,7 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
 	})
 	if c := o.batch(true).GetChanges(); len(c) != 1 || c[0].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
-		t.Errorf("said %v, want a failure", c)
+		t.Errorf("sent %v, want a failure", c)
 	}
 }
 
@@ -853,7 +853,7 @@ func TestVerdictsOfUnassignedPodsAreDropped(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true}
 	o.deps.Results.SetState(spec.ProbeState{ID: spec.ProbeID{PodUID: "moved"}, Verdict: spec.ResultFailure})
 	if b := o.batch(true); b != nil || len(o.deps.Results.verdicts) != 0 {
-		t.Errorf("said %v, %d verdicts wait on", b, len(o.deps.Results.verdicts))
+		t.Errorf("sent %v, %d verdicts are still queued", b, len(o.deps.Results.verdicts))
 	}
 }
 
@@ -876,7 +876,7 @@ func TestLargeReportsAreSplitIntoBatches(t *testing.T) {
 	for i := range statuses {
 		statuses[i] = spec.ReportedStatus{UID: fmt.Sprint(i), Epoch: 1, Status: spec.PodStatus{Phase: spec.PhaseRunning, Message: strings.Repeat(text, 30)}}
 	}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.states = states
 		w.opening = func(l *link) error {
 			l.welcome()
@@ -892,14 +892,14 @@ func TestLargeReportsAreSplitIntoBatches(t *testing.T) {
 			said += len(m.GetStatuses().GetStatuses())
 		}
 		if changes != len(states) || said != 1+len(statuses) {
-			t.Errorf("%d verdicts and %d statuses were said, want %d and %d", changes, said, len(states), 1+len(statuses))
+			t.Errorf("sent %d verdicts and %d statuses, want %d and %d", changes, said, len(states), 1+len(statuses))
 		}
 	})
 }
 
 func TestBlockedMainStreamDoesNotDelayRenewals(t *testing.T) {
 	p := pod("a")
-	bubble(t, func(w *world) { w.stuck = true }, func(w *world) {
+	withSession(t, func(w *world) { w.stuck = true }, func(w *world) {
 		l := w.link(1)
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
 		n := len(w.renewals)
@@ -911,7 +911,7 @@ func TestBlockedMainStreamDoesNotDelayRenewals(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := len(w.renewals) - n; got < 9 {
-			t.Errorf("%d renewals in 10 intervals while the coordinator does not read the other stream", got)
+			t.Errorf("%d renewals in 10 intervals while the coordinator does not read the main stream", got)
 		}
 	})
 }
@@ -936,7 +936,7 @@ func TestRemovedAssignmentFreesProbeHandles(t *testing.T) {
 }
 
 func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
-	bubble(t, nil, func(w *world) {
+	withSession(t, nil, func(w *world) {
 		l := w.link(1)
 		w.received(l)
 		many := make([]spec.ReportedStatus, batchStatuses+1)
@@ -951,7 +951,7 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 			if b := m.GetStatuses(); b != nil {
 				sizes = append(sizes, len(b.GetStatuses()))
 				if b.GetComplete() {
-					t.Error("a change is said to be everything")
+					t.Error("an incremental update is marked as a full sync")
 				}
 			}
 			for _, e := range m.GetEvents().GetEvents() {
@@ -974,12 +974,12 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 func TestShutdownSendsByeLast(t *testing.T) {
 	var l *link
 	var w *world
-	bubble(t, nil, func(world *world) { w, l = world, world.link(1) })
+	withSession(t, nil, func(world *world) { w, l = world, world.link(1) })
 	if len(l.got) == 0 {
-		t.Fatal("nothing was said")
+		t.Fatal("no message was sent")
 	}
 	if bye := l.got[len(l.got)-1].GetBye(); bye.GetRestart().AsDuration() != 30*time.Second || !l.eof {
-		t.Errorf("last said %v, closed %v", l.got[len(l.got)-1], l.eof)
+		t.Errorf("last message %v, closed %v", l.got[len(l.got)-1], l.eof)
 	}
 	if n := len(w.links); n != 1 {
 		t.Errorf("%d sessions", n)
@@ -998,11 +998,11 @@ func askLogs(id uint64, uid string) *agentv1.ConnectResponse {
 
 func TestResponsesAreSentInChunks(t *testing.T) {
 	p := pod("a")
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.states = []spec.ProbeState{{ID: liveness(p)}}
 		w.logs = func(_ context.Context, o container.LogOptions, out io.Writer) error {
 			if o.Tail != -1 || !o.Follow || !o.Since.IsZero() {
-				t.Errorf("asked with %+v", o)
+				t.Errorf("got options %+v", o)
 			}
 			_, err := out.Write(make([]byte, chunkBytes+1))
 			return err
@@ -1029,16 +1029,16 @@ func TestResponsesAreSentInChunks(t *testing.T) {
 		defer w.mu.Unlock()
 		if a := w.answers[7]; len(a) != 2 || a[0].GetEvidence().GetContainer() != "c" || string(a[0].GetEvidence().GetLog()) != "panic" ||
 			a[0].GetEvidence().GetBackoff().AsDuration() != 10*time.Second || a[1].GetEvidence().GetContainer() != "d" {
-			t.Errorf("what is kept of containers: %v", a)
+			t.Errorf("container histories: %v", a)
 		}
 		if a := w.answers[1]; len(a) != 2 || len(a[0].GetData()) != chunkBytes || len(a[1].GetData()) != 1 {
-			t.Errorf("%d pieces of a log", len(a))
+			t.Errorf("%d log chunks", len(a))
 		}
 		if a := w.answers[2]; len(a) != 1 || a[0].GetError().GetReason() != "NOT_FOUND" || !strings.Contains(a[0].GetError().GetMessage(), "u9") {
-			t.Errorf("of no pod: %v", a)
+			t.Errorf("unknown pod: %v", a)
 		}
 		if a := w.answers[3]; len(a) != 1 || !strings.Contains(a[0].GetError().GetMessage(), "not built yet") {
-			t.Errorf("an unknown question: %v", a)
+			t.Errorf("an unknown request: %v", a)
 		}
 		if a := w.answers[4]; len(a) != 1 || len(a[0].GetResults().GetResults()) != 2 || a[0].GetResults().GetResults()[1].GetTime().GetSeconds() != 3 {
 			t.Errorf("results: %v", a)
@@ -1053,7 +1053,7 @@ func TestResponsesAreSentInChunks(t *testing.T) {
 
 func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		ended = make(chan struct{})
 		w.logs = func(ctx context.Context, _ container.LogOptions, out io.Writer) error {
 			_, _ = out.Write([]byte("one\n"))
@@ -1066,7 +1066,7 @@ func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-ended:
-			t.Fatal("it ended by itself")
+			t.Fatal("the log stream ended early")
 		default:
 		}
 		close(w.unwanted)
@@ -1100,7 +1100,7 @@ func askExec(id uint64, uid string, q *agentv1.ExecAsk) *agentv1.ConnectResponse
 }
 
 func TestExecForwardsInputAndChunksOutput(t *testing.T) {
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		w.input = []*agentv1.InteractResponse{
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("one ")}},
 			{Input: &agentv1.InteractResponse_Size{Size: &musterv1.TerminalSize{Columns: 90, Rows: 20}}},
@@ -1113,14 +1113,14 @@ func TestExecForwardsInputAndChunksOutput(t *testing.T) {
 				return 0, fmt.Errorf("container c: %w: no such file", container.ErrCannotStart)
 			}
 			if first := <-cmd.Sizes; first.Columns != 80 || !cmd.TTY {
-				t.Errorf("at first %+v, terminal %v", first, cmd.TTY)
+				t.Errorf("initial size %+v, terminal %v", first, cmd.TTY)
 			}
 			text, err := io.ReadAll(cmd.Stdin)
 			if err != nil || string(text) != "one two" {
 				t.Errorf("read %q, %v", text, err)
 			}
 			if last := <-cmd.Sizes; last.Columns != 65535 || last.Rows != 30 {
-				t.Errorf("at last %+v: the newest counts", last)
+				t.Errorf("final size %+v, want the newest", last)
 			}
 			_, _ = cmd.Stdout.Write(make([]byte, chunkBytes+1))
 			_, _ = cmd.Stderr.Write([]byte("err"))
@@ -1138,17 +1138,17 @@ func TestExecForwardsInputAndChunksOutput(t *testing.T) {
 			t.Errorf("got %d messages: %v", len(c), c[max(0, len(c)-2):])
 		}
 		if c := w.commands[2]; len(c) != 1 || c[0].GetError().GetReason() != "NOT_FOUND" {
-			t.Errorf("in no pod: %v", c)
+			t.Errorf("unknown pod: %v", c)
 		}
 		if c := w.commands[3]; len(c) != 1 || c[0].GetError().GetReason() != "CANNOT_START" {
-			t.Errorf("that cannot start: %v", c)
+			t.Errorf("a command that cannot start: %v", c)
 		}
 	})
 }
 
 func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		ended = make(chan struct{})
 		for range maxInbox / chunkBytes { // fill the inbox
 			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
@@ -1174,11 +1174,11 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 	for _, ask := range []bool{true, false} {
 		var said *agentv1.Holdings
-		bubble(t, func(w *world) {
+		withSession(t, func(w *world) {
 			w.holds = []spec.LocalPod{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
 			w.opening = func(l *link) error {
 				if !l.hello.GetSaysHoldings() {
-					return errors.New("hello does not say that it can")
+					return errors.New("hello does not set SaysHoldings")
 				}
 				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), AskHoldings: ask}
 				if err := l.stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
@@ -1204,7 +1204,7 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 			defer w.mu.Unlock()
 			for _, m := range l.got {
 				if m.GetHoldings() != nil {
-					t.Error("said without being asked, or twice")
+					t.Error("the local pods were sent twice or without a request")
 				}
 			}
 		})

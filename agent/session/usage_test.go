@@ -71,7 +71,7 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 		l.assign(&agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{assignment(web, 5, 31)}})
 		return nil
 	}
-	bubble(t, func(w *world) {
+	withSession(t, func(w *world) {
 		m = &meter{news: make(chan struct{})}
 		w.usage, w.opening = m, opening
 	}, func(w *world) {
@@ -96,7 +96,7 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 		l.ended <- nil
 		said := w.usages(w.link(2))
 		if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != 50 || said[0].GetAge().AsDuration() < 8*time.Second {
-			t.Errorf("a new session said %v, want the newest measurement with its age", said)
+			t.Errorf("a new session sent %v, want the newest measurement with its age", said)
 		}
 	})
 }

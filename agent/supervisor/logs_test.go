@@ -154,7 +154,7 @@ func FuzzParseLogEntry(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, ok := ParseLogEntry(b)
 		if ok && !bytes.Contains(b, e.Text) {
-			t.Errorf("%q is not of %q", e.Text, b)
+			t.Errorf("%q is not part of %q", e.Text, b)
 		}
 	})
 }

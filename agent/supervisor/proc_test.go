@@ -40,7 +40,7 @@ func TestFindByEnvFindsProcessDuringExec(t *testing.T) {
 		}
 	}
 	if missed > 0 {
-		t.Errorf("not found at %d of %d looks", missed, scans)
+		t.Errorf("not found in %d of %d scans", missed, scans)
 	}
 }
 
@@ -59,12 +59,12 @@ func TestKillPodHonorsContext(t *testing.T) {
 		t.Error("KillPod reported success although its context was cancelled")
 	}
 	if !KillPod(t.Context(), rec, time.Minute) {
-		t.Error("something is left")
+		t.Error("a process is still running")
 	}
 	select {
 	case <-ended:
 	case <-time.After(time.Minute):
-		t.Error("it still runs, a minute after it was killed")
+		t.Error("the process still runs a minute after it was killed")
 		cmd.Process.Kill()
 	}
 }

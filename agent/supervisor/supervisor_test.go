@@ -187,7 +187,7 @@ func TestRecordDetectsPIDReuse(t *testing.T) {
 		"pid":        {PID: 1 << 22, StartTime: st.StartTime, BootID: rec.BootID},
 	} {
 		if other.Alive() {
-			t.Errorf("another %s counts as this process", name)
+			t.Errorf("a record with a different %s matches this process", name)
 		}
 		if err := other.Kill(); err != nil {
 			t.Errorf("kill with another %s: %v", name, err)

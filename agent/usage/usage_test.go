@@ -18,8 +18,8 @@ import (
 
 var ref = container.PodRef{UID: "u1", Epoch: 3}
 
-// bubble runs f in a synctest bubble, with a Meter on a fake runtime that has one pod.
-func bubble(t *testing.T, f func(t *testing.T, m *Meter, r *containertest.Fake)) {
+// withMeter runs f in a synctest bubble, with a Meter on a fake runtime that has one pod.
+func withMeter(t *testing.T, f func(t *testing.T, m *Meter, r *containertest.Fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := containertest.NewFake()
@@ -69,7 +69,7 @@ func next(t *testing.T, m *Meter, after *uint64) spec.NodeUsage {
 }
 
 func TestCPUUsageNeedsTwoMeasurements(t *testing.T) {
-	bubble(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
+	withMeter(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
 		run(t, r, "busy")
 		run(t, r, "idle")
 		number := uint64(0)
@@ -100,18 +100,18 @@ func TestCPUUsageNeedsTwoMeasurements(t *testing.T) {
 }
 
 func TestNewInstanceRestartsMeasurement(t *testing.T) {
-	bubble(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
+	withMeter(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
 		number := uint64(0)
 		id := run(t, r, "busy")
 		next(t, m, &number)
 		next(t, m, &number)
 		r.Exit(id, 0)
 		if u := next(t, m, &number); len(u.Containers) != 0 {
-			t.Errorf("after its end: %+v", u.Containers)
+			t.Errorf("after the container's exit: %+v", u.Containers)
 		}
 		run(t, r, "busy")
 		if u := next(t, m, &number); len(u.Containers) != 1 || u.Containers[0].MicroCPU != -1 {
-			t.Errorf("a new instance: %+v, want one of which the processor time is not known", u.Containers)
+			t.Errorf("a new instance: %+v, want unknown CPU usage", u.Containers)
 		}
 		if u := next(t, m, &number); u.Containers[0].MicroCPU != 250_000 {
 			t.Errorf("a new instance uses %+v", u.Containers[0])
@@ -142,16 +142,16 @@ func TestUnreadableUsageIsUnknown(t *testing.T) {
 }
 
 func TestNextReturnsOnlyLatestMeasurement(t *testing.T) {
-	bubble(t, func(t *testing.T, m *Meter, _ *containertest.Fake) {
+	withMeter(t, func(t *testing.T, m *Meter, _ *containertest.Fake) {
 		time.Sleep(time.Minute)
 		u, number, err := m.Next(t.Context(), 0)
 		if age := time.Since(u.At); err != nil || number < 5 || age > Interval {
-			t.Errorf("measurement %d of %v ago, %v", number, age, err)
+			t.Errorf("measurement %d is %v old, %v", number, age, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if _, n, err := m.Next(ctx, number); err == nil {
-			t.Errorf("measurement %d came without being made", n)
+			t.Errorf("got measurement %d before it was taken", n)
 		}
 	})
 }
@@ -173,7 +173,7 @@ func TestNodesMeasureAtDifferentMoments(t *testing.T) {
 	}
 	for s, n := range second {
 		if n < nodes/30 || n > nodes/7 {
-			t.Errorf("in second %d of 15 there are %d of %d nodes", s, n, nodes)
+			t.Errorf("second %d of 15 has %d of %d nodes", s, n, nodes)
 		}
 	}
 }

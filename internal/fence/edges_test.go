@@ -11,7 +11,7 @@ func TestExtendNeverShortensTTL(t *testing.T) {
 	rec, _ := o.Admit(2*time.Second, webHello)
 	o.Opened(2*time.Second, rec, 5)
 	if held, ok := o.Extend(); !ok || held.TTL != MaxTTL {
-		t.Errorf("held for %v after acknowledgements of %v", held.TTL, MaxTTL)
+		t.Errorf("extended to %v after acknowledgements of %v", held.TTL, MaxTTL)
 	}
 }
 
@@ -25,7 +25,7 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 	o.Observe(3*time.Second, rec, 7)
 	sealed, ok := o.Seal(3 * time.Second)
 	if want := ShutdownTTL + Margin(ShutdownTTL) - time.Second; !ok || sealed.Remaining != want {
-		t.Errorf("remaining %v, want %v: deadlines of the hold may stand", sealed.Remaining, want)
+		t.Errorf("remaining %v, want %v: deadlines from the shutdown extension may still apply", sealed.Remaining, want)
 	}
 }
 
@@ -34,10 +34,10 @@ func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	o.Observe(101*time.Second, Record{State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 6)
 	if o.Expired(112*time.Second - 1) {
-		t.Error("over before the run before it is")
+		t.Error("expired while the previous coordinator's grant may still be valid")
 	}
 	if !o.Expired(112 * time.Second) {
-		t.Error("not over after its start, T and M")
+		t.Error("not expired at the grantor's start plus TTL and margin")
 	}
 }
 
@@ -54,7 +54,7 @@ func TestAckNeverExceedsStoredTTL(t *testing.T) {
 func TestInheritedLeaseExpiresByStoredTTL(t *testing.T) {
 	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	if o.Expired(112*time.Second-1) || !o.Expired(112*time.Second) {
-		t.Error("the wait is not that of the lease as it is stored")
+		t.Error("the wait does not match the stored lease")
 	}
 }
 
@@ -66,7 +66,7 @@ func TestSealedLeaseExpiryCountsFromWrite(t *testing.T) {
 	sealed, _ := o.Seal(103 * time.Second)
 	o.Written(104*time.Second, sealed, 7)
 	if _, err := o.Admit(104*time.Second+sealed.Remaining-1, newHello(1, "other", "b")); !errors.Is(err, ErrNameTaken) {
-		t.Errorf("let in within what remained: %v", err)
+		t.Errorf("admitted before the remaining time had passed: %v", err)
 	}
 	if _, err := o.Admit(104*time.Second+sealed.Remaining, newHello(1, "other", "b")); err != nil {
 		t.Error(err)
@@ -107,10 +107,10 @@ func TestObservedChangeStopsAcks(t *testing.T) {
 	rec, _ := o.Record()
 	o.Observe(102*time.Second, is(func(r *Record) { r.State = Sealed }), 5) // ignored, because the revision is not newer
 	if o.Observe(102*time.Second, rec, 4); o.revision != 5 {
-		t.Error("went back")
+		t.Error("the revision went backwards")
 	}
 	if _, err := o.Renew(103*time.Second, 1); err != nil {
-		t.Errorf("ended by what is not newer: %v", err)
+		t.Errorf("an outdated record ended the session: %v", err)
 	}
 }
 
@@ -134,7 +134,7 @@ func TestOnlyAnOpenLeaseIsSealed(t *testing.T) {
 		}
 		if st != Sealed {
 			if _, ok := s.Expired(time.Hour); ok {
-				t.Errorf("%q is over", st)
+				t.Errorf("%q has expired", st)
 			}
 		}
 		if s.LastChoice(2 * time.Second) {
@@ -149,10 +149,10 @@ func TestQuarantineLastsUntilPodsCanMove(t *testing.T) {
 	rec, revision := o.Record()
 	s.Observe(100*time.Second, rec, revision)
 	if _, ok := s.Expired(108 * time.Second); !ok {
-		t.Error("its pods may not move yet")
+		t.Error("the node's pods may not move yet")
 	}
 	if _, err := o.Admit(108*time.Second+QuarantineGrace-1, newHello(2, "i", "b")); !errors.Is(err, ErrQuarantined) {
-		t.Errorf("let in too early: %v", err)
+		t.Errorf("admitted too early: %v", err)
 	}
 	if rec, err := o.Admit(108*time.Second+QuarantineGrace, newHello(2, "i", "b")); err != nil || rec.Quarantined {
 		t.Errorf("%+v %v", rec, err)
@@ -169,24 +169,24 @@ func TestHolderRequiresFullSyncOfCurrentSession(t *testing.T) {
 	}
 	h.Assign(1, true, nil)
 	if !h.Assigned(b) || h.Assigned(other) {
-		t.Error("after the full sync")
+		t.Error("wrong assignments after the full sync")
 	}
 	h.Adopt(other, time.Second)
 	if h.Assigned(other) {
-		t.Error("what runs already is not assigned for that")
+		t.Error("a binding counts as assigned only because it is running")
 	}
 	h.Begin(2)
 	h.Assign(2, false, []Binding{b})
 	h.Sent(2, 1, time.Second)
 	if h.Assigned(b) || h.Unassigned() != nil || h.Acked(2, 1, t10, time.Second) != nil {
-		t.Error("the set of the session before counts")
+		t.Error("the previous session's full sync was applied")
 	}
 	h.Assign(2, true, nil)
 	if h.Withdraw(1, b); !h.Assigned(b) {
 		t.Error("withdrawn by an older session")
 	}
 	if h.Withdraw(2, b); h.Assigned(b) {
-		t.Error("withdrawn, yet assigned")
+		t.Error("a withdrawn binding is still assigned")
 	}
 }
 
@@ -211,7 +211,7 @@ func TestAckOfOlderSessionIsIgnored(t *testing.T) {
 	h.Begin(2)
 	h.Assign(2, true, []Binding{b})
 	if moved := h.Acked(2, 5, t10, 3*time.Second); moved != nil {
-		t.Errorf("%v by a number that this session never sent", moved)
+		t.Errorf("%v was extended by a renewal number that this session never sent", moved)
 	}
 }
 

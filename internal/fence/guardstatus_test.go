@@ -30,6 +30,6 @@ func TestParseGuardStatusRejectsMalformedLines(t *testing.T) {
 		}
 	}
 	if _, err := ParseGuardStatus("muster-guard/1 b running 1 later words"); err != nil {
-		t.Errorf("words of a later version: %v", err)
+		t.Errorf("extra fields from a later version: %v", err)
 	}
 }

@@ -67,8 +67,8 @@ func TestGrantorAdmit(t *testing.T) {
 	}{
 		{"a node that never had a lease", Record{}, 100 * time.Second, webHello, nil},
 		{"next session of the same incarnation", open, 100 * time.Second, newHello(8, "i", "b"), nil},
-		{"no session number twice", open, 200 * time.Second, newHello(7, "i", "b"), ErrStale},
-		{"no lower session number of another boot", open, 200 * time.Second, newHello(6, "i", "c"), ErrStale},
+		{"a repeated session number", open, 200 * time.Second, newHello(7, "i", "b"), ErrStale},
+		{"a lower session number from another boot", open, 200 * time.Second, newHello(6, "i", "c"), ErrStale},
 		{"another boot before the inherited lease expires", open, 111 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
 		{"another boot after the lease expires", open, 112 * time.Second, newHello(8, "i", "c"), nil},
 		{"another instance before the lease expires", open, 111 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
@@ -76,7 +76,7 @@ func TestGrantorAdmit(t *testing.T) {
 		{"another boot during a shutdown extension", with(func(r *Record) { r.TTL = ShutdownTTL }), 243 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
 		{"waits for the remaining time of a sealed lease", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
 			103 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
-		{"and not longer", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, newHello(1, "j", "b"), nil},
+		{"admitted after the remaining time", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, newHello(1, "j", "b"), nil},
 		{"a new session cancels a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
 		{"refused during quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
 			108 * time.Second, newHello(8, "i", "b"), ErrQuarantined},
@@ -116,7 +116,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		{"the next boot of the machine", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime, nil},
 		{"the next boot, whose device numbers differ", here, with(func(l *Incarnation) { l.Boot, l.Directory = "c", "e" }), MinRebootTime, nil},
 		{"the next boot after a restart of the coordinator", here, with(func(l *Incarnation) { l.Boot = "c" }), 0, nil},
-		{"another boot while the one before renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
+		{"another boot while the previous one renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
 		{"another boot of a machine without an id", Incarnation{"i", "b", "d", ""}, Incarnation{"i", "c", "d", ""}, MinRebootTime, ErrNameTaken},
 		{"an upgrade from an agent without a directory ID", Incarnation{Instance: "i", Boot: "b"}, here, time.Second, nil},
 		{"a downgrade", here, Incarnation{Instance: "i", Boot: "b"}, time.Second, nil},
@@ -137,7 +137,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 				t.Errorf("got %+v", got)
 			}
 			if err == nil && c.next.Boot != c.stored.Boot && got.TTL != t10 {
-				t.Errorf("the longer T of the boot before is kept: %v", got.TTL)
+				t.Errorf("got TTL %v, want the previous boot's longer TTL to be dropped", got.TTL)
 			}
 		})
 	}
@@ -225,7 +225,7 @@ func TestExtensionIsAckedOnlyAfterWrite(t *testing.T) {
 			t.Fatalf("got %+v", rec)
 		}
 		if ttl, _ := o.Renew(102*time.Second, 1); ttl != t10 {
-			t.Errorf("before it was written: %v", ttl)
+			t.Errorf("before the record was written: %v", ttl)
 		}
 		if seenFirst {
 			o.Observe(103*time.Second, rec, 6)
@@ -235,7 +235,7 @@ func TestExtensionIsAckedOnlyAfterWrite(t *testing.T) {
 			t.Errorf("seen first %v: %v %v", seenFirst, ttl, err)
 		}
 		if _, ok := o.LowerTTL(0); ok {
-			t.Error("lowered in a session that was acknowledged with it")
+			t.Error("the TTL was lowered in a session that had received the extension")
 		}
 		if rev, ok := o.Revision(1); !ok || rev != 6 {
 			t.Errorf("the session's revision: %d %v", rev, ok)
@@ -255,21 +255,21 @@ func TestInheritedExtensionIsLoweredOnlyWhenUnused(t *testing.T) {
 		t.Errorf("acknowledged with %v", ttl)
 	}
 	if _, ok := o.LowerTTL(t10 + 1); ok {
-		t.Error("lowered while a timer stood on it")
+		t.Error("the TTL was lowered while an armed timer depended on it")
 	}
 	low, ok := o.LowerTTL(t10)
 	if !ok || low.TTL != t10 {
-		t.Fatalf("not lowered: %+v", low)
+		t.Fatalf("the TTL was not lowered: %+v", low)
 	}
 	o.Written(103*time.Second, low, 7)
 	// A second graceful shutdown extends the lease again.
 	hold, ok := o.Extend()
 	if !ok {
-		t.Fatal("no second hold")
+		t.Fatal("no second shutdown extension")
 	}
 	o.Written(104*time.Second, hold, 8)
 	if ttl, _ := o.Renew(105*time.Second, 2); ttl != ShutdownTTL {
-		t.Errorf("second hold acknowledged with %v", ttl)
+		t.Errorf("the second shutdown extension was acknowledged with %v", ttl)
 	}
 }
 
@@ -297,7 +297,7 @@ func TestSealerWaitsFromFirstObservation(t *testing.T) {
 		t.Errorf("left %v %v", left, ok)
 	}
 	if left, ok := s.Remaining(58 * time.Second); ok {
-		t.Errorf("left %v of what is over", left)
+		t.Errorf("an expired lease has %v remaining", left)
 	}
 	s.Observe(59*time.Second, Record{State: Open}, 5)
 	if _, ok := s.Expired(time.Hour); ok {
@@ -343,10 +343,10 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	}
 	now += 12 * time.Second
 	if _, ok := s.Expired(now); !ok {
-		t.Error("its pods can't move")
+		t.Error("the node's pods can't move")
 	}
 	if !s.LastChoice(now) {
-		t.Error("not the last choice")
+		t.Error("the node is not the last choice for placement")
 	}
 	// Seals that were cancelled more than QuarantineWindow ago do not count.
 	var later Sealer
@@ -364,7 +364,7 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 	h.Sent(4, 1, 20*time.Second)
 	h.Acked(4, 1, t10, 21*time.Second)
 	if _, ok := h.Deadline(b); ok {
-		t.Fatal("a deadline before it was assigned")
+		t.Fatal("got a deadline before the binding was assigned")
 	}
 	h.Assign(4, true, []Binding{b})
 	if _, ok := h.Deadline(b); ok {
@@ -400,7 +400,7 @@ func TestHolderForgetsAnOldSessionsAssignments(t *testing.T) {
 	h.Sent(2, 1, time.Second)
 	h.Acked(2, 1, t10, time.Second)
 	if _, ok := h.Deadline(gone); ok || !h.Assigned(kept) {
-		t.Error("what the new session left out was extended")
+		t.Error("a binding that the new session omitted was extended")
 	}
 }
 
@@ -411,7 +411,7 @@ func TestHolderLimitsUnackedRenewals(t *testing.T) {
 		h.Sent(1, n, time.Duration(n))
 	}
 	if len(h.sent) > maxUnacked {
-		t.Errorf("%d are remembered", len(h.sent))
+		t.Errorf("%d renewals are remembered", len(h.sent))
 	}
 }
 
@@ -422,29 +422,29 @@ func TestSupervisorPublishesAndArmsBeforeStart(t *testing.T) {
 		t.Fatalf("first %+v", st)
 	}
 	if s.MayStart(now, 110*time.Second) {
-		t.Error("may start before it is armed")
+		t.Error("may start before the timer is armed")
 	}
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Arm, At: 108 * time.Second}) {
-		t.Fatalf("the page has fallen: %+v", st)
+		t.Fatalf("after the page's deadline was lowered: %+v", st)
 	}
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Publish, At: 108 * time.Second}) {
-		t.Fatalf("what stands: %+v", st)
+		t.Fatalf("got %+v, want the armed deadline to be published", st)
 	}
 	if s.MayStart(now, 100500*time.Millisecond) {
-		t.Error("may start though the page has fallen")
+		t.Error("may start although the page's deadline was lowered")
 	}
 	if !s.MayStart(now, 108*time.Second) || s.MayStart(107*time.Second+1, 108*time.Second) {
-		t.Error("may start with a second left, and not with less")
+		t.Error("want MayStart to be true with a second left, and false with less")
 	}
 	// SIGTERM is due one second before the deadline. The supervisor sleeps for half of the time until then.
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Wait, Until: 103500 * time.Millisecond}) {
 		t.Errorf("%+v", st)
 	}
 	if st := s.Next(107*time.Second, 108*time.Second); st.Action != Term {
-		t.Errorf("at the end %+v", st)
+		t.Errorf("at the deadline: %+v", st)
 	}
 	if st := s.Next(107*time.Second, 120*time.Second); st.Action != Wait || s.MayStart(107*time.Second, 120*time.Second) {
-		t.Errorf("after the end %+v", st)
+		t.Errorf("after the deadline: %+v", st)
 	}
 }
 

@@ -340,7 +340,7 @@ func (r *run) lead() {
 // shutDown simulates a graceful shutdown, which extends all leases.
 func (r *run) shutDown() {
 	w := r.w
-	w.logf("%s stops in order", r.id)
+	w.logf("%s shuts down gracefully", r.id)
 	r.stopping, r.held = true, [modelNodes]bool{}
 	r.early = w.bug == bugEarlyExtension
 	for i, o := range r.grantors {

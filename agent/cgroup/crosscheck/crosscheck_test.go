@@ -103,7 +103,7 @@ func TestVersion1UsageMatchesContainerd(t *testing.T) {
 		t.Fatal(err)
 	}
 	if pids, err := group.Processes(); err != nil || len(pids) != 1 || pids[0] != cmd.Process.Pid {
-		t.Errorf("they added %d, we see %v, %v", cmd.Process.Pid, pids, err)
+		t.Errorf("containerd added PID %d; Processes = %v, %v", cmd.Process.Pid, pids, err)
 	}
 	if _, err := fmt.Fprintln(in, "go"); err != nil {
 		t.Fatal(err)
@@ -139,7 +139,7 @@ func TestVersion1UsageMatchesContainerd(t *testing.T) {
 func same(t *testing.T, what string, ours, theirs uint64) {
 	t.Helper()
 	if ours != theirs {
-		t.Errorf("%s: %d, they say %d", what, ours, theirs)
+		t.Errorf("%s: got %d, containerd reports %d", what, ours, theirs)
 	}
 }
 
@@ -233,7 +233,7 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := strings.TrimSpace(string(b)); got != wrote[name] {
-			t.Errorf("%s: we wrote %q, they %q", name, wrote[name], got)
+			t.Errorf("%s: muster wrote %q, containerd wrote %q", name, wrote[name], got)
 		}
 	}
 }

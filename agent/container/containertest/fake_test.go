@@ -32,11 +32,11 @@ func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 		case "stubborn":
 			return containertest.Behaviour{TermTakes: -1, Output: []string{"ready"}}
 		case "fill":
-			return acts(func(in *containertest.Inside) bool { return in.Write("/volume/a", strings.Repeat("x", 100_000)) })
+			return succeedsIf(func(in *containertest.Inside) bool { return in.Write("/volume/a", strings.Repeat("x", 100_000)) })
 		case "write":
-			return acts(func(in *containertest.Inside) bool { return in.Write("/volume/file", "kept") })
+			return succeedsIf(func(in *containertest.Inside) bool { return in.Write("/volume/file", "kept") })
 		case "read":
-			return acts(func(in *containertest.Inside) bool {
+			return succeedsIf(func(in *containertest.Inside) bool {
 				text, ok := in.Read("/volume/file")
 				if ok {
 					in.Print(text)
@@ -44,11 +44,11 @@ func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 				return ok
 			})
 		case "hostname":
-			return acts(func(in *containertest.Inside) bool { in.Print(in.Hostname); return true })
+			return succeedsIf(func(in *containertest.Inside) bool { in.Print(in.Hostname); return true })
 		case "whoami":
-			return acts(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.UID)); return true })
+			return succeedsIf(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.UID)); return true })
 		case "processes":
-			return acts(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.Processes)); return true })
+			return succeedsIf(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.Processes)); return true })
 		case "hog":
 			return containertest.Behaviour{Allocates: 110 << 20, RunFor: -1}
 		case "exit3":
@@ -117,8 +117,8 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 	return 0, ctx.Err()
 }
 
-// acts returns a behaviour that calls f, and exits with 0 if f returns true.
-func acts(f func(*containertest.Inside) bool) containertest.Behaviour {
+// succeedsIf returns a behaviour that calls f, and exits with 0 if f returns true.
+func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
 	return containertest.Behaviour{Does: func(in *containertest.Inside) int32 {
 		if f(in) {
 			return 0

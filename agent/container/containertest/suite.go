@@ -76,13 +76,13 @@ func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Program
 		{"RunningContainerIsNotStartedAgain", startTwice},
 		{"ExitCodeAndReasonAreKept", exitCode},
 		{"CommandThatCannotStartLeavesNoInstance", cannotStart},
-		{"StopEndsBySIGTERMWithinGrace", stopGently},
+		{"StopEndsBySIGTERMWithinGrace", stopGracefully},
 		{"StopKillsAfterGrace", stopStubborn},
 		{"SecondStopShortensTheFirst", stopShortened},
 		{"StopOfEndedContainerReturnsAtOnce", stopEnded},
 		{"RemovePodIsCompleteAndIdempotent", removePod},
 		{"ExecReturnsExitCodeAndOutputs", execOutputs},
-		{"ExecOutputIsTruncated", execCut},
+		{"ExecOutputIsTruncated", execTruncated},
 		{"ExecReportsTimeout", execTimeout},
 		{"ExecReportsErrCannotStart", execCannotStart},
 		{"ExecNeedsARunningContainer", execNotRunning},
@@ -185,8 +185,8 @@ func (s *suite) list(t *testing.T) container.Pod {
 	}
 }
 
-// stubborn starts a container and waits until it ignores SIGTERM.
-func (s *suite) stubborn(t *testing.T) container.Container {
+// runIgnoringTerm starts a container and waits until it ignores SIGTERM.
+func (s *suite) runIgnoringTerm(t *testing.T) container.Container {
 	t.Helper()
 	c := s.run(t, "main", 0, s.Stubborn)
 	for {
@@ -200,7 +200,7 @@ func (s *suite) stubborn(t *testing.T) container.Container {
 		select {
 		case <-time.After(5 * time.Millisecond):
 		case <-s.ctx.Done():
-			t.Fatalf("container says %q", b.String())
+			t.Fatalf("the container printed %q", b.String())
 		}
 	}
 }
@@ -269,7 +269,7 @@ func instances(t *testing.T, s *suite) {
 	for attempt := range int32(4) {
 		c := s.run(t, "main", attempt, s.Exit3)
 		if seen[c.ID] || !strings.HasPrefix(string(c.ID), "process://"+ref.UID+"/main/") {
-			t.Errorf("id %s is not new, or not of its form", c.ID)
+			t.Errorf("ID %s is reused or malformed", c.ID)
 		}
 		seen[c.ID] = true
 		s.waitForExit(t, c.ID)
@@ -325,7 +325,7 @@ func cannotStart(t *testing.T, s *suite) {
 	}
 }
 
-func stopGently(t *testing.T, s *suite) {
+func stopGracefully(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
 	start := time.Now()
@@ -342,7 +342,7 @@ func stopGently(t *testing.T, s *suite) {
 
 func stopStubborn(t *testing.T, s *suite) {
 	s.pod(t)
-	c := s.stubborn(t)
+	c := s.runIgnoringTerm(t)
 	start := time.Now()
 	if err := s.StopContainer(s.ctx, c.ID, 300*time.Millisecond); err != nil {
 		t.Fatal(err)
@@ -357,7 +357,7 @@ func stopStubborn(t *testing.T, s *suite) {
 
 func stopShortened(t *testing.T, s *suite) {
 	s.pod(t)
-	c := s.stubborn(t)
+	c := s.runIgnoringTerm(t)
 	first := make(chan error, 1)
 	go func() { first <- s.StopContainer(s.ctx, c.ID, time.Hour) }()
 	if err := s.StopContainer(s.ctx, c.ID, 100*time.Millisecond); err != nil {
@@ -369,7 +369,7 @@ func stopShortened(t *testing.T, s *suite) {
 			t.Error(err)
 		}
 	case <-s.ctx.Done():
-		t.Error("the first stop goes on")
+		t.Error("the first stop has not returned")
 	}
 }
 
@@ -394,7 +394,7 @@ func removePod(t *testing.T, s *suite) {
 		t.Errorf("unknown pod: %v", err)
 	}
 	s.pod(t)
-	c := s.stubborn(t)
+	c := s.runIgnoringTerm(t)
 	if err := s.RemovePod(s.ctx, container.PodRef{UID: ref.UID, Epoch: 41}); err != nil {
 		t.Errorf("other epoch: %v", err)
 	}
@@ -426,7 +426,7 @@ func execOutputs(t *testing.T, s *suite) {
 	}
 }
 
-func execCut(t *testing.T, s *suite) {
+func execTruncated(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
 	for _, limit := range []int{0, 1000} {
@@ -458,7 +458,7 @@ func execTimeout(t *testing.T, s *suite) {
 	ctx, cancel := context.WithTimeout(s.ctx, 200*time.Millisecond)
 	defer cancel()
 	if _, err := s.Exec(ctx, c.ID, container.ExecConfig{Argv: s.ExecHang}); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("end of ctx: got %v, want its error", err)
+		t.Errorf("after cancellation: got %v, want the context's error", err)
 	}
 	if p := s.list(t); !p.Containers[0].Running {
 		t.Error("the container ended with the exec")
@@ -534,7 +534,7 @@ func logs(t *testing.T, s *suite) {
 	}
 	when, text, _ := strings.Cut(b.String(), " ")
 	if _, err := time.Parse(time.RFC3339Nano, when); err != nil || text != "three\n" {
-		t.Errorf("with time: got %q", b.String())
+		t.Errorf("with timestamps: got %q", b.String())
 	}
 }
 
@@ -552,7 +552,7 @@ func logsFollowed(t *testing.T, s *suite) {
 			t.Error(err)
 		}
 	case <-s.ctx.Done():
-		t.Error("follows for ever")
+		t.Error("following the log did not stop")
 	}
 }
 
@@ -572,7 +572,7 @@ func changes(t *testing.T, s *suite) {
 	select {
 	case <-s.Changes():
 	case <-s.ctx.Done():
-		t.Error("no hint")
+		t.Error("no change notification")
 	}
 }
 
@@ -596,7 +596,7 @@ func volumes(t *testing.T, s *suite) {
 	const limit = int64(1) << 30
 	before, err := s.VolumeUsage(s.ctx, ref, "v", limit)
 	if err != nil || before > 16<<10 {
-		t.Fatalf("an empty volume takes %d, %v", before, err)
+		t.Fatalf("an empty volume uses %d bytes, %v", before, err)
 	}
 	c := config("fill", 0, s.Fill)
 	c.Mounts = []container.Mount{{Volume: "v", Target: "/volume"}}
@@ -605,13 +605,13 @@ func volumes(t *testing.T, s *suite) {
 		t.Fatal(err)
 	}
 	if end := s.waitForExit(t, started.ID); end.ExitCode != 0 {
-		t.Fatalf("it ended with %d", end.ExitCode)
+		t.Fatalf("the container exited with %d", end.ExitCode)
 	}
 	if after, err := s.VolumeUsage(s.ctx, ref, "v", limit); err != nil || after-before < 64<<10 || after-before > 200<<10 {
-		t.Errorf("the full volume takes %d, %v; one file of 100,000 bytes under two names is in it", after, err)
+		t.Errorf("the volume uses %d bytes, %v; it contains one file of 100,000 bytes with two hard links", after, err)
 	}
 	if some, err := s.VolumeUsage(s.ctx, ref, "v", 1); err != nil || some < 2 {
-		t.Errorf("more than one byte: %d, %v", some, err)
+		t.Errorf("with a limit of one byte: %d, %v", some, err)
 	}
 	for _, x := range []struct {
 		ref    container.PodRef
@@ -646,7 +646,7 @@ func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Us
 		t.Fatal(err)
 	}
 	if u.CPU < 0 || u.MemoryBytes < 0 || u.At.IsZero() {
-		t.Fatalf("usage %+v: something is unknown", u)
+		t.Fatalf("usage %+v has an unknown value", u)
 	}
 	return u
 }
@@ -716,7 +716,7 @@ func overhead(t *testing.T, s *suite) {
 		t.Helper()
 		now, err := s.Overhead(s.ctx)
 		if err != nil || now < last {
-			t.Errorf("%s: %v, %v; it was %v", when, now, err, last)
+			t.Errorf("%s: got %v, %v; the previous value was %v", when, now, err, last)
 		}
 		last = now
 	}
@@ -727,5 +727,5 @@ func overhead(t *testing.T, s *suite) {
 	if err := s.RemovePod(s.ctx, ref); err != nil {
 		t.Fatal(err)
 	}
-	check("without it again")
+	check("after the pod's removal")
 }

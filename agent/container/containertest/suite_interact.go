@@ -27,7 +27,7 @@ func interactOutputs(t *testing.T, s *suite) {
 	c := s.run(t, "main", 0, s.Forever)
 	code, out, errs, err := s.interact(s.ctx, c.ID, container.Interaction{Argv: s.ExecOut})
 	if err != nil || code != 7 || out != "out" || errs != "err" {
-		t.Errorf("%d, %q, %q, %v; want 7, out and err apart", code, out, errs, err)
+		t.Errorf("%d, %q, %q, %v; want exit code 7 and separate stdout and stderr", code, out, errs, err)
 	}
 }
 
@@ -56,7 +56,7 @@ func interactTTY(t *testing.T, s *suite) {
 	}
 	code, out, _, err = s.interact(s.ctx, c.ID, container.Interaction{Argv: s.TTY})
 	if err != nil || code != 0 || strings.TrimSpace(out) != "no" {
-		t.Errorf("without one: %d, %q, %v", code, out, err)
+		t.Errorf("without a terminal: %d, %q, %v", code, out, err)
 	}
 }
 

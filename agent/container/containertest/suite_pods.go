@@ -73,7 +73,7 @@ func hostName(t *testing.T, s *suite) {
 	s.pod(t)
 	for _, name := range []string{"first", "second"} {
 		if _, output := s.runToExit(t, ref, name, s.Hostname, nil); output != podCfg.Hostname+"\n" {
-			t.Errorf("container %s is on %q, want %q", name, output, podCfg.Hostname)
+			t.Errorf("container %s has hostname %q, want %q", name, output, podCfg.Hostname)
 		}
 	}
 }
@@ -85,10 +85,10 @@ func volumesAreShared(t *testing.T, s *suite) {
 	s.mustEnsure(t, withVolume)
 	in := mounted(container.Mount{Volume: "v"})
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, in); code != 0 {
-		t.Fatalf("the writer ended with %d", code)
+		t.Fatalf("the writer exited with %d", code)
 	}
 	if code, output := s.runToExit(t, ref, "reader", s.Read, in); code != 0 || output != "kept\n" {
-		t.Errorf("another container of the pod reads %q and ends with %d", output, code)
+		t.Errorf("another container of the pod reads %q and exits with %d", output, code)
 	}
 	other := container.PodRef{UID: "3b1c8f60-0000-4000-8000-0000000000e2", Epoch: 43}
 	s.mustEnsure(t, func(c *container.PodConfig) { withVolume(c); c.PodRef = other; c.Name = "other" })
@@ -115,14 +115,14 @@ func readOnlyMounts(t *testing.T, s *suite) {
 	}
 	s.mustEnsure(t, withVolume)
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Volume: "v"})); code != 0 {
-		t.Fatalf("the writer ended with %d", code)
+		t.Fatalf("the writer exited with %d", code)
 	}
 	only := mounted(container.Mount{Volume: "v", ReadOnly: true})
 	if code, _ := s.runToExit(t, ref, "vandal", s.Write, only); code == 0 {
 		t.Error("a read-only mount was written")
 	}
 	if code, output := s.runToExit(t, ref, "reader", s.Read, only); code != 0 || output != "kept\n" {
-		t.Errorf("reads %q and ends with %d", output, code)
+		t.Errorf("reads %q and exits with %d", output, code)
 	}
 }
 
@@ -133,13 +133,13 @@ func subPaths(t *testing.T, s *suite) {
 	s.mustEnsure(t, withVolume)
 	part := mounted(container.Mount{Volume: "v", SubPath: "a/b"})
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, part); code != 0 {
-		t.Fatalf("the writer ended with %d", code)
+		t.Fatalf("the writer exited with %d", code)
 	}
 	if code, output := s.runToExit(t, ref, "reader", s.Read, part); code != 0 || output != "kept\n" {
-		t.Errorf("reads %q and ends with %d", output, code)
+		t.Errorf("reads %q and exits with %d", output, code)
 	}
 	if code, output := s.runToExit(t, ref, "whole", s.Read, mounted(container.Mount{Volume: "v"})); code == 0 {
-		t.Errorf("at the top of the volume is %q", output)
+		t.Errorf("the volume's root contains %q", output)
 	}
 }
 
@@ -153,7 +153,7 @@ func hostMounts(t *testing.T, s *suite) {
 		t.Fatal(err)
 	}
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {
-		t.Fatalf("the writer ended with %d", code)
+		t.Fatalf("the writer exited with %d", code)
 	}
 	if err := s.RemovePod(s.ctx, ref); err != nil {
 		t.Fatal(err)
@@ -208,7 +208,7 @@ func sharedPIDs(t *testing.T, s *suite) {
 		_, output := s.runToExit(t, ref, "count", s.Processes, nil)
 		n, err := strconv.Atoi(strings.TrimSpace(output))
 		if err != nil {
-			t.Fatalf("it sees %q", output)
+			t.Fatalf("the container sees %q", output)
 		}
 		if err := s.RemovePod(s.ctx, ref); err != nil {
 			t.Fatal(err)
@@ -216,7 +216,7 @@ func sharedPIDs(t *testing.T, s *suite) {
 		return n
 	}
 	if alone, shared := sees(false), sees(true); alone < 1 || shared < alone+2 {
-		t.Errorf("with a namespace of its own it sees %d processes, in the pod's %d", alone, shared)
+		t.Errorf("the container sees %d processes in a private PID namespace and %d in a shared one", alone, shared)
 	}
 }
 
@@ -227,7 +227,7 @@ func users(t *testing.T, s *suite) {
 	s.pod(t)
 	_, output := s.runToExit(t, ref, "main", s.WhoAmI, func(c *container.ContainerConfig) { c.UID, c.GID = 1234, 1234 })
 	if output != "1234\n" {
-		t.Errorf("it is user %q, want 1234", output)
+		t.Errorf("the container runs as user %q, want 1234", output)
 	}
 }
 
@@ -243,7 +243,7 @@ func memoryLimit(t *testing.T, s *suite) {
 		t.Fatal(err)
 	}
 	if end := s.waitForExit(t, c.ID); end.Reason != "OOMKilled" || end.ExitCode != 137 {
-		t.Errorf("it ended with %d, %s", end.ExitCode, end.Reason)
+		t.Errorf("the container exited with %d, %s", end.ExitCode, end.Reason)
 	}
 }
 
@@ -263,30 +263,30 @@ func files(t *testing.T, s *suite) {
 		in := mounted(container.Mount{Volume: "v", ReadOnly: true})
 		file := func(text string) container.File { return container.File{Path: "file", Data: []byte(text), Mode: 0o644} }
 		if code, output := s.runToExit(t, ref, "early", s.Read, in); code == 0 {
-			t.Errorf("before anything is written it reads %q", output)
+			t.Errorf("before WriteFiles the container reads %q", output)
 		}
 		for i, text := range []string{"one", "two", "two"} {
 			if err := s.WriteFiles(s.ctx, ref, "v", []container.File{file(text), {Path: "more/of/them", Mode: 0o400}}); err != nil {
 				t.Fatal(err)
 			}
 			if code, output := s.runToExit(t, ref, fmt.Sprint("reader-", i), s.Read, in); code != 0 || strings.TrimSpace(output) != text {
-				t.Errorf("memory %v: reads %q and ends with %d, want %q", memory, output, code, text)
+				t.Errorf("memory %v: reads %q and exits with %d, want %q", memory, output, code, text)
 			}
 		}
 		if code, _ := s.runToExit(t, ref, "vandal", s.Write, in); code == 0 {
-			t.Error("a container writes them")
+			t.Error("a container can write the projected files")
 		}
 		if err := s.WriteFiles(s.ctx, ref, "v", []container.File{{Path: "other", Mode: 0o644}}); err != nil {
 			t.Fatal(err)
 		}
 		if code, output := s.runToExit(t, ref, "late", s.Read, in); code == 0 {
-			t.Errorf("a file that is not wanted any more is read: %q", output)
+			t.Errorf("a removed file is still readable: %q", output)
 		}
 		if err := s.RemovePod(s.ctx, ref); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.WriteFiles(s.ctx, ref, "v", nil); !errors.Is(err, container.ErrNotFound) {
-			t.Errorf("written after its pod has gone: %v", err)
+			t.Errorf("WriteFiles after the pod's removal: %v", err)
 		}
 	}
 	s.mustEnsure(t, withVolume)
@@ -295,7 +295,7 @@ func files(t *testing.T, s *suite) {
 	}
 	for _, path := range []string{"", "/etc/x", "../x", "a/../../x", "..data/x"} {
 		if err := s.WriteFiles(s.ctx, ref, "v", []container.File{{Path: path}}); err == nil {
-			t.Errorf("%q is taken for a file", path)
+			t.Errorf("%q was accepted as a file path", path)
 		}
 	}
 }

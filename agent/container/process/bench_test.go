@@ -25,7 +25,7 @@ func cpuOf(b *testing.B, pid int) time.Duration {
 	return time.Duration(u+s) * 10 * time.Millisecond
 }
 
-func self() time.Duration {
+func ownCPU() time.Duration {
 	var ru syscall.Rusage
 	syscall.Getrusage(syscall.RUSAGE_SELF, &ru)
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
@@ -59,7 +59,7 @@ func BenchmarkExec(b *testing.B) {
 		return d
 	}
 	var child time.Duration
-	there, here := sum(), self()
+	there, here := sum(), ownCPU()
 	for b.Loop() {
 		r, err := bench.Exec(bench.ctx, c.ID, cmd)
 		if err != nil {
@@ -68,7 +68,7 @@ func BenchmarkExec(b *testing.B) {
 		child += r.CPU
 	}
 	n := float64(b.N)
-	b.ReportMetric(float64((self()-here).Microseconds())/n, "agent-µs/exec")
+	b.ReportMetric(float64((ownCPU()-here).Microseconds())/n, "agent-µs/exec")
 	b.ReportMetric(float64((sum()-there).Microseconds())/n, "supervisor-µs/exec")
 	b.ReportMetric(float64(child.Microseconds())/n, "command-µs/exec")
 }
@@ -78,14 +78,14 @@ func BenchmarkUsage(b *testing.B) {
 	groups := cgroups(b)
 	for name, mode := range map[string]func(*process.Config){
 		"Groups":    func(c *process.Config) { c.Cgroups = groups(c.DataDir) },
-		"Processes": plain,
+		"Processes": withoutIsolation,
 	} {
 		b.Run(name, func(b *testing.B) {
 			bench := newFixture(b, mode)
 			bench.removeOnCleanup()
 			var ids []container.ContainerID
 			for range 30 {
-				ref := bench.podOf(func(*container.PodConfig) {})
+				ref := bench.addPod(func(*container.PodConfig) {})
 				c, err := bench.StartContainer(bench.ctx, ref, container.ContainerConfig{
 					Name: "main", Argv: []string{"/bin/sleep", "3600"}, WorkingDir: "/", UID: -1, GID: -1,
 				})
@@ -94,7 +94,7 @@ func BenchmarkUsage(b *testing.B) {
 				}
 				ids = append(ids, c.ID)
 			}
-			before := self()
+			before := ownCPU()
 			for b.Loop() {
 				for _, id := range ids {
 					if _, err := bench.Usage(bench.ctx, id); err != nil {
@@ -106,7 +106,7 @@ func BenchmarkUsage(b *testing.B) {
 				}
 				bench.DropProcCache()
 			}
-			b.ReportMetric(float64((self()-before).Microseconds())/float64(b.N), "agent-µs/op")
+			b.ReportMetric(float64((ownCPU()-before).Microseconds())/float64(b.N), "agent-µs/op")
 		})
 	}
 }

@@ -86,7 +86,7 @@ func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	b.until("the stop of the exec server", func() bool {
+	b.until("the exec server to be suspended", func() bool {
 		_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "stopped"))
 		return err == nil
 	})

@@ -22,7 +22,7 @@ func TestDialReachesOnlyThePodsLoopback(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Network = w })
 	b.needs("full")
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
-	ref, other := b.podOf(own), b.podOf(own)
+	ref, other := b.addPod(own), b.addPod(own)
 	c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 		Name: "echo", Argv: []string{"/bin/sh", "-c", echo}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"},
 	})
@@ -70,7 +70,7 @@ func TestDialReachesOnlyThePodsLoopback(t *testing.T) {
 
 func TestDialWithoutNetworkNamespaceUsesPodIP(t *testing.T) {
 	b := newFixture(t)
-	ref := b.podOf(func(*container.PodConfig) {})
+	ref := b.addPod(func(*container.PodConfig) {})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

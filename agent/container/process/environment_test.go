@@ -60,7 +60,7 @@ func TestProcess1BelongsToTheContainersUser(t *testing.T) {
 			}
 			b.until("the note and the reload", func() bool { return b.log(c.ID) == "ready\nnote\nreloaded\n" })
 			b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", "kill 1"}}) // can fail, because it kills the container
-			b.until("the end", func() bool { return b.find(c.ID).ExitCode == 143 })
+			b.until("the container to exit", func() bool { return b.find(c.ID).ExitCode == 143 })
 		}
 	})
 }
@@ -120,7 +120,7 @@ func TestTerminationMessageIsPrivateAndReported(t *testing.T) {
 				}
 				cfg.ReadOnlyRoot, cfg.FallbackToLogs, cfg.Env = true, c.fallback, append(cfg.Env, "F="+cfg.TerminationMessagePath)
 			}).ID
-			b.until("the end", func() bool { return !b.find(id).Running })
+			b.until("the container to exit", func() bool { return !b.find(id).Running })
 			if got := b.find(id).Message; got != c.want {
 				t.Errorf("%s: message %q, want %q; log %q", c.script, got, c.want, b.log(id))
 			}
@@ -175,7 +175,7 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	})
 	b.until("the trap", func() bool { return b.log(c.ID) == "ready\n" })
 	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
-		t.Errorf("ended with %+v, %v; want exit code 5", b.find(c.ID), err)
+		t.Errorf("exited with %+v, %v; want exit code 5", b.find(c.ID), err)
 	}
 }
 
@@ -185,13 +185,13 @@ func TestInitOfAnImageIsProcess1(t *testing.T) {
 	init := imagetest.File{Name: "init", Mode: 0o755, Content: "#!/bin/sh\ntrap 'exit 5' TERM; echo $$; while :; do sleep 0.01; done"}
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
 	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
-	b.until("its pid", func() bool { return b.log(c.ID) != "" })
+	b.until("the PID in the log", func() bool { return b.log(c.ID) != "" })
 	want := os.Geteuid() == 0 // under a non-root agent, the fence needs muster's init as PID 1
 	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); (pid == "1\n") != want || (name == "init\n") != want {
-		t.Errorf("its pid is %q, and an exec sees %q as process 1", pid, name)
+		t.Errorf("the container's PID is %q, and an exec sees %q as process 1", pid, name)
 	}
 	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
-		t.Errorf("ended with %+v, %v; want exit code 5", b.find(c.ID), err)
+		t.Errorf("exited with %+v, %v; want exit code 5", b.find(c.ID), err)
 	}
 }
 

@@ -112,12 +112,12 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		return len(zombies) == 0 && living() == before
 	})
 	if _, err := b.Exec(ctx, main.ID, container.ExecConfig{Argv: []string{"true"}, Timeout: time.Minute}); err != nil {
-		t.Errorf("after all that: %v", err)
+		t.Errorf("after all execs: %v", err)
 	}
 	if err := b.RemovePod(ctx, b.ref); err != nil {
 		t.Fatal(err)
 	}
 	if all, zombies := podProcesses(t, b.ref.UID); len(all)+len(zombies) > 0 {
-		t.Errorf("after the pod is gone there is left: %q %q", all, zombies)
+		t.Errorf("leftovers after the pod's removal: %q %q", all, zombies)
 	}
 }

@@ -58,7 +58,7 @@ func (b *fixture) ensure() (container.Pod, error) {
 			b.t.Errorf("remove pod: %v", err)
 		}
 	})
-	return b.EnsurePod(b.ctx, b.shaped(container.PodConfig{PodRef: b.ref, Namespace: "default", Name: "single", FenceSlot: 3, Grace: time.Second}))
+	return b.EnsurePod(b.ctx, b.adjustPod(container.PodConfig{PodRef: b.ref, Namespace: "default", Name: "single", FenceSlot: 3, Grace: time.Second}))
 }
 
 // writers starts a container in which the main process and a daemon each write a file every 5 ms. The returned function reports
@@ -113,22 +113,22 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 	if err := syscall.Kill(sup.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	b.until("its stop", func() bool { return sup.Stopped() })
+	b.until("the process to be suspended", func() bool { return sup.Stopped() })
 	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // no effect, because a suspended supervisor cannot rearm its timer
-	b.until("the pod's death", func() bool { return b.thePod().Dead })
+	b.until("the pod's death", func() bool { return b.listedPod().Dead })
 	// No write may happen after the deadline. The check for an early kill is loose, because the writers may have been stalled.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {
 		t.Logf("last write %v before the deadline", lead)
 	}
-	if p := b.thePod(); p.DeadReason != "LeaseExpired" || p.Containers[0].ID != c.ID || p.Containers[0].Reason != "LeaseExpired" {
+	if p := b.listedPod(); p.DeadReason != "LeaseExpired" || p.Containers[0].ID != c.ID || p.Containers[0].Reason != "LeaseExpired" {
 		t.Errorf("got %+v", p)
 	}
 	written := last()
 	for end := time.Now().Add(100 * time.Millisecond); time.Now().Before(end); <-time.After(10 * time.Millisecond) {
 		if last() != written {
-			t.Fatal("a writer lives on")
+			t.Fatal("a writer is still running")
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestThrottledContainerDiesWithSupervisor(t *testing.T) {
 	if err := sup.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	b.until("their end", func() bool {
+	b.until("the processes to exit", func() bool {
 		left, err := group.Processes()
 		return err == nil && len(left) == 0
 	})
@@ -213,7 +213,7 @@ func TestPodRunsWhileDeadlineIsExtended(t *testing.T) {
 		t.Fatalf("got %+v, want running", got)
 	}
 	if armed := g.Page().Armed(3); armed < supervisor.Boottime() || armed > g.Page().Deadline(3, b.ref.Epoch) {
-		t.Errorf("armed is not between now and the deadline: %v before it", g.Page().Deadline(3, b.ref.Epoch)-armed)
+		t.Errorf("the timer is armed %v before the deadline, want a time between now and the deadline", g.Page().Deadline(3, b.ref.Epoch)-armed)
 	}
 }
 
@@ -228,7 +228,7 @@ func TestFenceSendsSIGTERMBeforeKill(t *testing.T) {
 			t.Fatalf("log %q", reply)
 		}
 	}
-	t.Error("no pod was asked to end")
+	t.Error("no pod received SIGTERM")
 }
 
 // logOfExpiredPod lets a pod's lease expire and returns its log. The container prints "asked" on SIGTERM.
@@ -240,7 +240,7 @@ func logOfExpiredPod(t *testing.T) string {
 	}
 	c := b.sh("trap 'echo asked' TERM; echo ready; while :; do sleep 0.01; done")
 	b.until("the trap", func() bool { return strings.HasPrefix(b.log(c.ID), "ready") })
-	b.until("the end", func() bool { return !b.find(c.ID).Running })
+	b.until("the container to exit", func() bool { return !b.find(c.ID).Running })
 	if got := b.find(c.ID); got.Reason != "LeaseExpired" {
 		t.Errorf("got %+v, want LeaseExpired", got)
 	}
@@ -248,8 +248,8 @@ func logOfExpiredPod(t *testing.T) string {
 	if !errors.Is(err, container.ErrFenced) && !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("start after the fence: %v", err)
 	}
-	b.until("the supervisor's end", func() bool { return b.thePod().Dead })
-	if p := b.thePod(); p.DeadReason != "LeaseExpired" {
+	b.until("the supervisor to exit", func() bool { return b.listedPod().Dead })
+	if p := b.listedPod(); p.DeadReason != "LeaseExpired" {
 		t.Errorf("got %+v", p)
 	}
 	return b.log(c.ID)
@@ -259,7 +259,7 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 	t.Parallel()
 	b, g := fenced(t, 900*time.Millisecond)
 	if _, err := b.ensure(); !errors.Is(err, container.ErrFenced) {
-		t.Errorf("under a second: %v, want ErrFenced", err)
+		t.Errorf("with less than a second left: %v, want ErrFenced", err)
 	}
 	g.Page().Assign(3, b.ref.Epoch+1)
 	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour)
@@ -276,7 +276,7 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 	g.Page().SetDeadline(3, supervisor.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {
-		t.Errorf("container under a second: %v, want ErrFenced", err)
+		t.Errorf("container with less than a second left: %v, want ErrFenced", err)
 	}
 }
 
@@ -297,7 +297,7 @@ func TestGuardFencesPlainProcesses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b, _ := fenced(t, longLease, plain)
+			b, _ := fenced(t, longLease, withoutIsolation)
 			p, err := b.ensure()
 			if err != nil || p.Fence != "best-effort" {
 				t.Fatalf("%+v, %v", p, err)
@@ -307,9 +307,9 @@ func TestGuardFencesPlainProcesses(t *testing.T) {
 			b.until("both sleeps", func() bool { return running("sleep", sleep) == 2 })
 			b.Runtime.Close() // leave the cleanup to the guard
 			hit(b)
-			b.until("their end", func() bool { return running("sleep", sleep) == 0 })
+			b.until("the processes to exit", func() bool { return running("sleep", sleep) == 0 })
 			b.Runtime = start(t, b.dir)
-			b.until("the pod's death", func() bool { return b.thePod().Dead })
+			b.until("the pod's death", func() bool { return b.listedPod().Dead })
 		})
 	}
 }

@@ -338,7 +338,7 @@ func TestAnyUserBindsLowPortsInThePodsNetwork(t *testing.T) {
 		func(c *process.Config) { c.Network = &fakeNetwork{pods: map[container.PodRef]string{}} })
 	b.needs("full")
 	b.expect("may httpd -p 80", "yes", asUser)
-	if got := b.in(b.ref, "host", "cat /proc/sys/net/ipv4/ping_group_range"); got != "0\t2147483647\n" {
+	if got := b.runIn(b.ref, "host", "cat /proc/sys/net/ipv4/ping_group_range"); got != "0\t2147483647\n" {
 		t.Errorf("the groups %q may ping, want all", got)
 	}
 }
@@ -353,12 +353,12 @@ func TestImageEndsWithItsSupervisor(t *testing.T) {
 	if err := errors.Join(b.Close(), record.Kill()); err != nil { // close the runtime so that it cannot kill the processes
 		t.Fatal(err)
 	}
-	b.until("their end", func() bool { return running("/bin/sleep", sleep) == 0 })
+	b.until("the processes to exit", func() bool { return running("/bin/sleep", sleep) == 0 })
 }
 
 func TestInfoExplainsWhyImagesAreUnavailable(t *testing.T) {
 	t.Parallel()
-	r := start(t, t.TempDir(), plain, func(c *process.Config) { c.Images = openStore(t, t.TempDir()) })
+	r := start(t, t.TempDir(), withoutIsolation, func(c *process.Config) { c.Images = openStore(t, t.TempDir()) })
 	if info, _ := r.Info(t.Context()); r.Images() != nil || !strings.Contains(info.NoImages, "namespaces") {
 		t.Errorf("images %v, reason %q", r.Images(), info.NoImages)
 	}

@@ -41,7 +41,7 @@ func TestCancelledInteractKillsDescendants(t *testing.T) {
 			if err := <-ended; !errors.Is(err, context.Canceled) {
 				t.Errorf("terminal %v: %v", tty, err)
 			}
-			b.until("the end of both", func() bool { return running("sleep", sleep) == 0 })
+			b.until("both processes to exit", func() bool { return running("sleep", sleep) == 0 })
 		}
 		if !b.find(c.ID).Running {
 			t.Error("the container has ended too")
@@ -104,7 +104,7 @@ func TestOutputErrorKillsInteractiveCommand(t *testing.T) {
 	if !errors.Is(err, broken) {
 		t.Errorf("got %v", err)
 	}
-	b.until("its end", func() bool { return running("sleep", sleep) == 0 })
+	b.until("the command to exit", func() bool { return running("sleep", sleep) == 0 })
 }
 
 func TestContainerUserCanOpenItsTerminal(t *testing.T) {

@@ -53,7 +53,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 		t.Errorf("got %s, %v; want %s", again, err, current)
 	}
 	if after, err := os.Stat(current); err != nil || !os.SameFile(before, after) {
-		t.Error("written a second time")
+		t.Error("the binary was written a second time")
 	}
 	if err := os.WriteFile(current, []byte("torn"), 0o755); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(old); err == nil {
-		t.Error("the old binary is kept after its last process")
+		t.Error("the old binary is kept after its last process has exited")
 	}
 }
 

@@ -58,7 +58,7 @@ func newFixtureOf(t testing.TB, shape func(*container.PodConfig), change ...func
 	return b
 }
 
-func (b *fixture) shaped(cfg container.PodConfig) container.PodConfig {
+func (b *fixture) adjustPod(cfg container.PodConfig) container.PodConfig {
 	if b.shape != nil {
 		b.shape(&cfg)
 	}
@@ -67,7 +67,7 @@ func (b *fixture) shaped(cfg container.PodConfig) container.PodConfig {
 
 func (b *fixture) pod(ref container.PodRef) {
 	b.t.Helper()
-	if _, err := b.EnsurePod(b.ctx, b.shaped(container.PodConfig{PodRef: ref, Namespace: "default", Name: "web", Hostname: "web-host"})); err != nil {
+	if _, err := b.EnsurePod(b.ctx, b.adjustPod(container.PodConfig{PodRef: ref, Namespace: "default", Name: "web", Hostname: "web-host"})); err != nil {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(func() { // use a new runtime, because the test may have closed the first
@@ -117,7 +117,7 @@ func (b *fixture) exec(id container.ContainerID, script string) string {
 func (b *fixture) output(script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	c := b.sh(script, change...)
-	b.until("the script's end", func() bool { return !b.find(c.ID).Running })
+	b.until("the script to exit", func() bool { return !b.find(c.ID).Running })
 	return b.log(c.ID)
 }
 
@@ -147,7 +147,7 @@ func (b *fixture) find(id container.ContainerID) container.Container {
 	return container.Container{}
 }
 
-func (b *fixture) thePod() container.Pod {
+func (b *fixture) listedPod() container.Pod {
 	b.t.Helper()
 	l, err := b.List(b.ctx)
 	if err != nil {
@@ -219,7 +219,7 @@ func eachMode(t *testing.T, test func(t *testing.T, b *fixture)) {
 		name   string
 		shape  func(*container.PodConfig)
 		change []func(*process.Config)
-	}{{"Isolated", nil, nil}, {"SharedPIDs", sharePID, nil}, {"NodesPIDs", hostPID, nil}, {"Plain", nil, []func(*process.Config){plain}}} {
+	}{{"Isolated", nil, nil}, {"SharedPIDs", sharePID, nil}, {"NodesPIDs", hostPID, nil}, {"Plain", nil, []func(*process.Config){withoutIsolation}}} {
 		t.Run(mode.name, func(t *testing.T) {
 			t.Parallel()
 			if mode.name == "SharedPIDs" && os.Geteuid() != 0 {
@@ -257,7 +257,7 @@ func TestPodOutlivesAgentAndIsAdopted(t *testing.T) {
 			c.Name = "short"
 			c.Argv[2] = "while ! test -e $MUSTER_POD_DIR/go; do sleep 0.01; done; exit 9"
 		})
-		b.until("its word in the log", func() bool { return b.log(long.ID) != "" })
+		b.until("output in the log", func() bool { return b.log(long.ID) != "" })
 		before := b.supervisor()
 		b.Runtime.Close()
 		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
@@ -276,7 +276,7 @@ func TestPodOutlivesAgentAndIsAdopted(t *testing.T) {
 			t.Errorf("got %+v, want %+v", got, long)
 		}
 		if b.supervisor() != before {
-			t.Error("another supervisor")
+			t.Error("the supervisor was replaced")
 		}
 		r, err := b.Exec(b.ctx, long.ID, container.ExecConfig{Argv: []string{"echo", "again"}})
 		if err != nil || string(r.Stdout) != "again\n" {
@@ -300,7 +300,7 @@ func TestReusedPIDIsNotMistakenForSupervisor(t *testing.T) {
 	if err := sup.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	b.until("its death", func() bool { return !sup.Alive() })
+	b.until("the process to die", func() bool { return !sup.Alive() })
 	// Simulate PID reuse by writing this process's PID to the record.
 	file := filepath.Join(b.dir, "pods", b.ref.UID+"-7", "supervisor")
 	rec, err := os.ReadFile(file)
@@ -312,7 +312,7 @@ func TestReusedPIDIsNotMistakenForSupervisor(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.Runtime = start(t, b.dir)
-	b.until("the pod counted as dead", func() bool { return b.thePod().Dead })
+	b.until("the pod to be reported as dead", func() bool { return b.listedPod().Dead })
 	if got := b.find(c.ID); got.Running || got.Reason != "SupervisorDied" || got.ExitCode != 137 {
 		t.Errorf("got %+v", got)
 	}
@@ -328,11 +328,11 @@ func TestSupervisorDeathKillsAllProcesses(t *testing.T) {
 		if err := sup.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		b.until("the pod's death", func() bool { return b.thePod().Dead })
+		b.until("the pod's death", func() bool { return b.listedPod().Dead })
 		if n := running("sleep", sleep); n != 0 {
 			t.Errorf("%d processes outlive their pod's death", n)
 		}
-		if p := b.thePod(); p.DeadReason != "SupervisorDied" || p.Containers[0].Running || p.Containers[0].Signal != 9 {
+		if p := b.listedPod(); p.DeadReason != "SupervisorDied" || p.Containers[0].Running || p.Containers[0].Signal != 9 {
 			t.Errorf("got %+v", p)
 		}
 		if _, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"true"}}); !errors.Is(err, container.ErrNotRunning) {
@@ -353,7 +353,7 @@ func TestNothingOutlivesTheMainProcess(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
 			t.Fatal(err)
 		}
-		b.until("the end", func() bool { return !b.find(c.ID).Running })
+		b.until("the container to exit", func() bool { return !b.find(c.ID).Running })
 		if n := running("sleep", sleep); n != 0 {
 			t.Errorf("%d processes are left", n)
 		}
@@ -373,7 +373,7 @@ func TestSuspendedSupervisorMakesListIncomplete(t *testing.T) {
 	if err := syscall.Kill(sup.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	b.until("its stop", func() bool { return sup.Stopped() })
+	b.until("the process to be suspended", func() bool { return sup.Stopped() })
 	var l container.List
 	var err error
 	b.until("an incomplete list", func() bool {
@@ -410,7 +410,7 @@ func TestSuspendedSupervisorMakesListIncomplete(t *testing.T) {
 		t.Errorf("after removal: %+v", l)
 	}
 	if sup.Alive() {
-		t.Error("the supervisor lives on")
+		t.Error("the supervisor is still running")
 	}
 }
 
@@ -512,7 +512,7 @@ func TestContainerSeesItsOwnPIDsHostNameAndTmp(t *testing.T) {
 			t.Errorf("$$ is %s, want a small number", lines[0])
 		}
 		if n, _ := strconv.Atoi(lines[1]); n > 6 {
-			t.Errorf("%s processes in /proc, want the container's few", lines[1])
+			t.Errorf("%s processes in /proc, want only the container's", lines[1])
 		}
 		if lines[2] != "web-host" {
 			t.Errorf("host name %s", lines[2])
@@ -666,7 +666,7 @@ func TestOldInstancesArePruned(t *testing.T) {
 	var ids []container.ContainerID
 	for i := range int32(3) {
 		c := b.sh("echo "+strconv.Itoa(int(i)), func(c *container.ContainerConfig) { c.Attempt = i })
-		b.until("the end", func() bool { return !b.find(c.ID).Running })
+		b.until("the container to exit", func() bool { return !b.find(c.ID).Running })
 		ids = append(ids, c.ID)
 	}
 	if err := b.Logs(b.ctx, ids[0], container.LogOptions{Tail: -1}, &bytes.Buffer{}); !errors.Is(err, container.ErrNotFound) {
@@ -680,7 +680,7 @@ func TestOldInstancesArePruned(t *testing.T) {
 func TestCleanupSparesSamePodOfAnotherAgent(t *testing.T) {
 	t.Parallel()
 	eachMode(t, func(t *testing.T, b *fixture) {
-		other := newFixture(t, plain)
+		other := newFixture(t, withoutIsolation)
 		other.ref = b.ref
 		other.pod(b.ref) // a moved pod keeps its uid, and epochs of two clusters may be equal
 		mine, theirs := unique(), unique()
@@ -690,7 +690,7 @@ func TestCleanupSparesSamePodOfAnotherAgent(t *testing.T) {
 		if sup := b.supervisor(); sup.Kill() != nil {
 			t.Fatal("kill")
 		}
-		b.until("the pod's death", func() bool { return b.thePod().Dead })
+		b.until("the pod's death", func() bool { return b.listedPod().Dead })
 		if err := b.RemovePod(b.ctx, b.ref); err != nil {
 			t.Fatal(err)
 		}
@@ -772,7 +772,7 @@ func TestOrphansOfExecsAreReaped(t *testing.T) {
 			}
 			return n
 		}
-		b.until("the last sleep's end", func() bool { return running("sleep", "0.01") == 0 })
+		b.until("the last sleep to exit", func() bool { return running("sleep", "0.01") == 0 })
 		b.until("no zombie of this pod", func() bool { return zombies() == 0 })
 	})
 }

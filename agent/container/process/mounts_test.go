@@ -10,9 +10,9 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// linked creates a host directory with the files run/file and own, and the symlinks var-run -> run and link -> run/file. at
+// symlinkTree creates a host directory with the files run/file and own, and the symlinks var-run -> run and link -> run/file. at
 // returns the path of an entry.
-func linked(t *testing.T) (at func(name string) string) {
+func symlinkTree(t *testing.T) (at func(name string) string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // containers cannot see the host's /tmp
 	if err != nil {
@@ -30,14 +30,14 @@ func linked(t *testing.T) (at func(name string) string) {
 func TestMountOverSymlinkWhoseTargetIsCovered(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	at := linked(t)
-	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "run", GID: -1}} })
+	at := symlinkTree(t)
+	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "run", GID: -1}} })
 	own := container.Mount{Source: at("own"), Target: at("link")}
 	for _, name := range []string{"run", "var-run"} {
 		volume := container.Mount{Volume: "run", Target: at(name)}
 		for i, mounts := range [][]container.Mount{{volume, own}, {own, volume}} {
-			if got := b.in(ref, fmt.Sprint(name, i), "cat "+at("link")+"; ls "+at("run"), func(c *container.ContainerConfig) { c.Mounts = mounts }); got != "the pod's\n" {
-				t.Errorf("with a volume at %s, order %d: it sees %q", name, i, got)
+			if got := b.runIn(ref, fmt.Sprint(name, i), "cat "+at("link")+"; ls "+at("run"), func(c *container.ContainerConfig) { c.Mounts = mounts }); got != "the pod's\n" {
+				t.Errorf("with a volume at %s, order %d: the container sees %q", name, i, got)
 			}
 		}
 	}
@@ -49,15 +49,15 @@ func TestMountOverSymlinkWhoseTargetIsCovered(t *testing.T) {
 func TestNestedMountThroughSymlinkKeepsOuterVolume(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	at := linked(t)
-	ref := b.podOf(func(c *container.PodConfig) {
+	at := symlinkTree(t)
+	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "run", GID: -1}, {Name: "app", GID: -1}}
 	})
 	inner, outer := container.Mount{Volume: "app", Target: at("run/app")}, container.Mount{Volume: "run", Target: at("var-run")}
 	for i, mounts := range [][]container.Mount{{outer, inner}, {inner, outer}} {
 		written := fmt.Sprint("by ", i, "\n")
-		b.in(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"), func(c *container.ContainerConfig) { c.Mounts = mounts })
-		if got := b.in(ref, fmt.Sprint("b", i), "cat "+at("var-run/file")+"; ls "+at("var-run/app"), func(c *container.ContainerConfig) { c.Mounts = []container.Mount{outer} }); got != written {
+		b.runIn(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"), func(c *container.ContainerConfig) { c.Mounts = mounts })
+		if got := b.runIn(ref, fmt.Sprint("b", i), "cat "+at("var-run/file")+"; ls "+at("var-run/app"), func(c *container.ContainerConfig) { c.Mounts = []container.Mount{outer} }); got != written {
 			t.Errorf("order %d: another container of the pod sees %q, want %q", i, got, written)
 		}
 	}
@@ -67,7 +67,7 @@ func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
 	t.Setenv("TMPDIR", "/var/tmp") // the container's private /tmp would hide the data directory anyway
 	b := newFixture(t)
 	b.needs("user")
-	at := linked(t)
+	at := symlinkTree(t)
 	if err := errors.Join(os.MkdirAll(at("muster/data/member"), 0o755), os.MkdirAll(at("muster/free"), 0o755), os.WriteFile(at("muster/data/muster.json"), nil, 0o644),
 		os.WriteFile(at("muster/data/member/secret"), nil, 0o644)); err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
 		"file-in-it":  {at("muster/data/member/secret"), ""},
 		"not-its-own": {at("run"), "/muster-test/file\n"},
 	} {
-		if got := b.in(b.ref, name, show, func(c *container.ContainerConfig) {
+		if got := b.runIn(b.ref, name, show, func(c *container.ContainerConfig) {
 			c.Hidden = []string{at("none"), at("muster"), at("muster/data"), b.dir}
 			c.Mounts = []container.Mount{{Source: x.source, Target: "/muster-test"}}
 		}); got != "7\n\n"+b.ref.UID+"-7\n"+x.want {
@@ -92,7 +92,7 @@ func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
 func TestMountSourceCannotEscapeWithin(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	at := linked(t)
+	at := symlinkTree(t)
 	if err := os.Symlink("..", at("run/out")); err != nil {
 		t.Fatal(err)
 	}
@@ -101,21 +101,21 @@ func TestMountSourceCannotEscapeWithin(t *testing.T) {
 			Name: "main", Argv: []string{"/bin/true"}, WorkingDir: "/", UID: -1, GID: -1,
 			Mounts: []container.Mount{{Source: source, Within: within, Target: "/muster-test"}},
 		})
-		b.until("its end", func() bool { return err != nil || !b.thePod().Containers[0].Running })
+		b.until("the command to exit", func() bool { return err != nil || !b.listedPod().Containers[0].Running })
 		return err
 	}
 	if err := errors.Join(in(at("run/out"), at(".")), in(at("run/file"), at("run")), in(at("run"), at("run"))); err != nil {
-		t.Errorf("what stays within is refused: %v", err)
+		t.Errorf("a path inside the allowed directory was refused: %v", err)
 	}
 	if err := in(at("run/out"), at("run")); !errors.Is(err, container.ErrCannotStart) {
-		t.Errorf("a link that leads out: %v", err)
+		t.Errorf("an escaping symlink: %v", err)
 	}
 }
 
 func TestShadowDirectoryInheritsReadOnly(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
+	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	empty := t.TempDir()
 	for name, c := range map[string]struct {
 		readOnlyRoot bool
@@ -126,11 +126,11 @@ func TestShadowDirectoryInheritsReadOnly(t *testing.T) {
 		"host-directory": {around: []container.Mount{{Source: empty, Target: "/muster-test", ReadOnly: true}}, want: "no\nno\nyes\nyes\n"},
 		"writable":       {want: "yes\nyes\nyes\nyes\n"},
 	} {
-		if got := b.in(ref, name, "cd /muster-test; for d in . app app/config app/data; do touch $d/file 2>/dev/null && echo yes || echo no; done", func(cfg *container.ContainerConfig) {
+		if got := b.runIn(ref, name, "cd /muster-test; for d in . app app/config app/data; do touch $d/file 2>/dev/null && echo yes || echo no; done", func(cfg *container.ContainerConfig) {
 			cfg.ReadOnlyRoot = c.readOnlyRoot
 			cfg.Mounts = append(c.around, container.Mount{Volume: "v", Target: "/muster-test/app/config"}, container.Mount{Volume: "v", Target: "/muster-test/app/data"})
 		}); got != c.want {
-			t.Errorf("%s: can be written in: %q, want %q", name, got, c.want)
+			t.Errorf("%s: writable paths: %q, want %q", name, got, c.want)
 		}
 	}
 }

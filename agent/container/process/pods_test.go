@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// podOf creates another pod on the fixture's runtime.
-func (b *fixture) podOf(change func(*container.PodConfig)) container.PodRef {
+// addPod creates another pod on the fixture's runtime.
+func (b *fixture) addPod(change func(*container.PodConfig)) container.PodRef {
 	b.t.Helper()
 	cfg := container.PodConfig{PodRef: newRef(), Namespace: "default", Name: "shared", Hostname: "shared-host", IP: "127.0.0.1"}
 	change(&cfg)
@@ -36,8 +36,8 @@ func (b *fixture) podOf(change func(*container.PodConfig)) container.PodRef {
 	return cfg.PodRef
 }
 
-// in runs a script as the named container of a pod, waits for it to exit, and returns its output.
-func (b *fixture) in(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
+// runIn runs a script as the named container of a pod, waits for it to exit, and returns its output.
+func (b *fixture) runIn(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	cfg := container.ContainerConfig{
 		Name: name, Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"},
@@ -49,7 +49,7 @@ func (b *fixture) in(ref container.PodRef, name, script string, change ...func(*
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.until("the script's end", func() bool { return !b.find(c.ID).Running })
+	b.until("the script to exit", func() bool { return !b.find(c.ID).Running })
 	return b.log(c.ID)
 }
 
@@ -103,8 +103,8 @@ func TestContainersOfAPodShareItsNamespacesAndOthersDoNot(t *testing.T) {
 	b.needs("full")
 	const show = "readlink /proc/self/ns/net /proc/self/ns/uts /proc/self/ns/ipc; hostname; cat /etc/hostname; tail -n 1 /etc/hosts"
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
-	ref, other := b.podOf(own), b.podOf(own)
-	first, second := b.in(ref, "a", show), b.in(ref, "b", show)
+	ref, other := b.addPod(own), b.addPod(own)
+	first, second := b.runIn(ref, "a", show), b.runIn(ref, "b", show)
 	if first != second || !strings.HasSuffix(first, "\nshared-host\nshared-host\n127.0.0.1\tshared-host\n") {
 		t.Errorf("two containers of a pod see\n%s and\n%s", first, second)
 	}
@@ -116,14 +116,14 @@ func TestContainersOfAPodShareItsNamespacesAndOthersDoNot(t *testing.T) {
 		}
 		host = append(host, link)
 	}
-	third := strings.Split(b.in(other, "a", show), "\n")
+	third := strings.Split(b.runIn(other, "a", show), "\n")
 	for i, line := range strings.Split(first, "\n")[:3] {
 		if line == third[i] || line == host[i] {
-			t.Errorf("namespace %s of a pod is another pod's, %s, or the host's, %s", line, third[i], host[i])
+			t.Errorf("the pod shares its %s namespace with another pod (%s) or the host (%s)", line, third[i], host[i])
 		}
 	}
 	if w.pods[ref] == "" {
-		t.Error("the pod was not put on the network")
+		t.Error("the pod was not attached to the network")
 	}
 	if err := b.RemovePod(b.ctx, ref); err != nil {
 		t.Fatal(err)
@@ -142,11 +142,11 @@ func TestEtcFilesArePrivateToPod(t *testing.T) {
 	if err != nil {
 		t.Skip("this machine has no /etc/resolv.conf")
 	}
-	if got := b.in(b.ref, "a", "cat /etc/resolv.conf"); got != string(before) {
-		t.Errorf("it has %q, the machine %q", got, before)
+	if got := b.runIn(b.ref, "a", "cat /etc/resolv.conf"); got != string(before) {
+		t.Errorf("the container has %q, the host has %q", got, before)
 	}
-	b.in(b.ref, "b", "for f in hosts hostname resolv.conf; do echo '# mine' >> /etc/$f; done")
-	if got := b.in(b.ref, "c", "grep -c mine /etc/hosts /etc/hostname /etc/resolv.conf"); strings.Count(got, ":1") != 3 {
+	b.runIn(b.ref, "b", "for f in hosts hostname resolv.conf; do echo '# mine' >> /etc/$f; done")
+	if got := b.runIn(b.ref, "c", "grep -c mine /etc/hosts /etc/hostname /etc/resolv.conf"); strings.Count(got, ":1") != 3 {
 		t.Errorf("another container of the pod sees %q", got)
 	}
 	for _, name := range []string{"hosts", "hostname", "resolv.conf"} {
@@ -170,24 +170,24 @@ func TestSharedMemoryIsPrivateAndWritable(t *testing.T) {
 			c.UID, c.GID = 65534, 65534
 		}
 	}
-	if got := b.in(b.ref, "a", "echo mine > "+name+"; cat "+name, readOnly); got != "mine\n" {
+	if got := b.runIn(b.ref, "a", "echo mine > "+name+"; cat "+name, readOnly); got != "mine\n" {
 		t.Errorf("below a read-only root: %q", got)
 	}
 	b.needs("full")
-	if got := b.in(b.ref, "b", "cat "+name+"; stat -c %a /dev/shm; df -k --output=size /dev/shm | tail -n 1"); strings.Join(strings.Fields(got), " ") != "mine 1777 65536" {
+	if got := b.runIn(b.ref, "b", "cat "+name+"; stat -c %a /dev/shm; df -k --output=size /dev/shm | tail -n 1"); strings.Join(strings.Fields(got), " ") != "mine 1777 65536" {
 		t.Errorf("another container of the pod: %q", got)
 	}
 	if _, err := os.Stat(name); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it is the machine's, too: %v", err)
+		t.Errorf("the file is visible on the host: %v", err)
 	}
-	if got := b.in(b.podOf(func(*container.PodConfig) {}), "a", "test -e "+name+" || echo none"); got != "none\n" {
+	if got := b.runIn(b.addPod(func(*container.PodConfig) {}), "a", "test -e "+name+" || echo none"); got != "none\n" {
 		t.Errorf("another pod: %q", got)
 	}
 	if err := os.WriteFile(name, []byte("machine's\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.in(b.podOf(func(c *container.PodConfig) { c.HostIPC = true }), "a", "cat "+name+"; touch "+name+"-not 2>&1 && rm "+name+"-not", readOnly); got != "machine's\n" {
-		t.Errorf("a pod with the machine's: %q", got)
+	if got := b.runIn(b.addPod(func(c *container.PodConfig) { c.HostIPC = true }), "a", "cat "+name+"; touch "+name+"-not 2>&1 && rm "+name+"-not", readOnly); got != "machine's\n" {
+		t.Errorf("a pod with hostIPC: %q", got)
 	}
 }
 
@@ -204,22 +204,22 @@ func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
 		}
 		return c
 	}
-	ref, other := b.podOf(own), b.podOf(own)
+	ref, other := b.addPod(own), b.addPod(own)
 	first := listener(ref, "a")
 	reqCtx := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
-	if got := b.in(ref, "b", reqCtx); got != "hello\n" {
-		t.Errorf("localhost of the same pod says %q", got)
+	if got := b.runIn(ref, "b", reqCtx); got != "hello\n" {
+		t.Errorf("localhost in the same pod returned %q", got)
 	}
-	if got := b.in(other, "b", strings.Replace(reqCtx, "1..200", "1..2", 1)); got != "no answer\n" {
-		t.Errorf("localhost of another pod says %q", got)
+	if got := b.runIn(other, "b", strings.Replace(reqCtx, "1..200", "1..2", 1)); got != "no answer\n" {
+		t.Errorf("localhost in another pod returned %q", got)
 	}
 	conflict := listener(ref, "c")
-	b.until("the second listener's end", func() bool { return !b.find(conflict.ID).Running })
+	b.until("the second listener to exit", func() bool { return !b.find(conflict.ID).Running })
 	if got := b.log(conflict.ID); got != "bind: Address already in use\n" {
 		t.Errorf("the same port twice in a pod: %q", got)
 	}
 	second := listener(other, "a")
-	if got := b.in(other, "b", reqCtx); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
+	if got := b.runIn(other, "b", reqCtx); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
 		t.Errorf("the same port in two pods: %q", got)
 	}
 }
@@ -232,7 +232,7 @@ func TestVolumesAreSharedAndRemovedWithPod(t *testing.T) {
 		t.Fatal(err)
 	}
 	full := info.Isolation == "full"
-	ref := b.podOf(func(c *container.PodConfig) {
+	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "disk", GID: -1}}
 		if full {
 			c.Volumes = append(c.Volumes, container.PodVolume{Name: "memory", Memory: true, SizeLimit: 1 << 20, GID: -1})
@@ -251,27 +251,27 @@ func TestVolumesAreSharedAndRemovedWithPod(t *testing.T) {
 		}
 	}
 	disk := container.Mount{Volume: "disk", Target: "/muster-test/data"}
-	if got := b.in(ref, "a", "echo hello > /muster-test/data/file && stat -c %a /muster-test/data; ls /usr >/dev/null && echo sees", with(disk)); got != "777\nsees\n" {
+	if got := b.runIn(ref, "a", "echo hello > /muster-test/data/file && stat -c %a /muster-test/data; ls /usr >/dev/null && echo sees", with(disk)); got != "777\nsees\n" {
 		t.Errorf("the first container: %q", got)
 	}
 	disk.ReadOnly = true
-	if got := b.in(ref, "b", "cat /muster-test/data/file; echo x 2>/dev/null > /muster-test/data/file || echo refused", with(disk)); got != "hello\nrefused\n" {
+	if got := b.runIn(ref, "b", "cat /muster-test/data/file; echo x 2>/dev/null > /muster-test/data/file || echo refused", with(disk)); got != "hello\nrefused\n" {
 		t.Errorf("the second one, read-only: %q", got)
 	}
 	sub := container.Mount{Volume: "disk", SubPath: "deep/er", Target: "/muster-test"}
-	if got := b.in(ref, "c", "touch /muster-test/in && echo made", with(sub)); got != "made\n" {
+	if got := b.runIn(ref, "c", "touch /muster-test/in && echo made", with(sub)); got != "made\n" {
 		t.Errorf("a sub-path: %q", got)
 	}
-	if got := b.in(ref, "d", "find /usr/lib/muster-test -type f | sort; ls -d /usr/lib/os-release", with(container.Mount{Volume: "disk", Target: "/usr/lib/muster-test"})); got !=
+	if got := b.runIn(ref, "d", "find /usr/lib/muster-test -type f | sort; ls -d /usr/lib/os-release", with(container.Mount{Volume: "disk", Target: "/usr/lib/muster-test"})); got !=
 		"/usr/lib/muster-test/deep/er/in\n/usr/lib/muster-test/file\n/usr/lib/os-release\n" {
 		t.Errorf("below a directory that lacks the mount point: %q", got)
 	}
 	if full {
 		memory := with(container.Mount{Volume: "memory", Target: "/muster-test"})
-		if got := b.in(ref, "e", "stat -f -c %T /muster-test; head -c 2000000 /dev/zero 2>/dev/null > /muster-test/big; stat -c %s /muster-test/big", memory); got != "tmpfs\n1048576\n" {
+		if got := b.runIn(ref, "e", "stat -f -c %T /muster-test; head -c 2000000 /dev/zero 2>/dev/null > /muster-test/big; stat -c %s /muster-test/big", memory); got != "tmpfs\n1048576\n" {
 			t.Errorf("memory of 1 MiB: %q", got)
 		}
-		if got := b.in(ref, "f", "ls /muster-test", memory); got != "big\n" {
+		if got := b.runIn(ref, "f", "ls /muster-test", memory); got != "big\n" {
 			t.Errorf("memory is shared: %q", got)
 		}
 	}
@@ -285,14 +285,14 @@ func TestVolumesAreSharedAndRemovedWithPod(t *testing.T) {
 	left, _ := filepath.Glob(filepath.Join(b.dir, "pods", ref.UID+"*"))
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil || len(left) > 0 || strings.Contains(string(mounts), ref.UID) {
-		t.Errorf("after the pod there is left %v, or a mount, %v", left, err)
+		t.Errorf("files or mounts remain after the pod's removal: %v, %v", left, err)
 	}
 }
 
 func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	ref := b.podOf(func(c *container.PodConfig) {
+	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "outer", GID: -1}, {Name: "inner", GID: -1}}
 	})
 	host := t.TempDir()
@@ -307,7 +307,7 @@ func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 	} {
 		c.around.Target = outer
 		n := strconv.Itoa(i)
-		if got := b.in(ref, "a"+n, "cd "+outer+" && echo outer > file"+n+" && echo inner > deep/inner/file"+n+" && ls file* deep/inner", func(cfg *container.ContainerConfig) {
+		if got := b.runIn(ref, "a"+n, "cd "+outer+" && echo outer > file"+n+" && echo inner > deep/inner/file"+n+" && ls file* deep/inner", func(cfg *container.ContainerConfig) {
 			cfg.Mounts = []container.Mount{{Volume: "inner", Target: inner}, c.around} // deliberately list the inner mount first
 			cfg.ReadOnlyRoot = c.readOnly
 			if os.Geteuid() == 0 && c.around.Volume != "" {
@@ -316,32 +316,32 @@ func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 		}); !strings.Contains(got, "file"+n+"\n") {
 			t.Errorf("%+v: %q", c, got)
 		}
-		if got := b.in(ref, "b"+n, "cat "+outer+"/file"+n+" /muster-inner/file"+n, func(cfg *container.ContainerConfig) {
+		if got := b.runIn(ref, "b"+n, "cat "+outer+"/file"+n+" /muster-inner/file"+n, func(cfg *container.ContainerConfig) {
 			cfg.Mounts = []container.Mount{c.around, {Volume: "inner", Target: "/muster-inner"}}
 		}); got != "outer\ninner\n" {
-			t.Errorf("%+v: of what was written another container sees %q", c, got)
+			t.Errorf("%+v: another container sees the written data as %q", c, got)
 		}
 	}
-	if got := b.in(ref, "file", "cat "+outer+"/deep/one; echo more > "+outer+"/more; ls -A "+outer+"/deep", func(cfg *container.ContainerConfig) {
+	if got := b.runIn(ref, "file", "cat "+outer+"/deep/one; echo more > "+outer+"/more; ls -A "+outer+"/deep", func(cfg *container.ContainerConfig) {
 		cfg.Mounts = []container.Mount{{Volume: "outer", Target: outer}, {Volume: "inner", SubPath: "file0", Target: outer + "/deep/one"}}
 	}); got != "inner\ninner\none\n" {
 		t.Errorf("a file in a volume: %q", got)
 	}
 	empty := t.TempDir()
-	if got := b.in(ref, "only", "cat "+outer+"/deep/inner/file0; touch "+outer+"/x 2>/dev/null || echo refused", func(cfg *container.ContainerConfig) {
+	if got := b.runIn(ref, "only", "cat "+outer+"/deep/inner/file0; touch "+outer+"/x 2>/dev/null || echo refused", func(cfg *container.ContainerConfig) {
 		cfg.Mounts = []container.Mount{{Source: empty, Target: outer, ReadOnly: true}, {Volume: "inner", Target: inner}}
 	}); got != "inner\nrefused\n" {
 		t.Errorf("in a directory of the host that is mounted read-only: %q", got)
 	}
 	if made, err := os.ReadDir(empty); err != nil || len(made) > 0 {
-		t.Errorf("there is made %v, %v", made, err)
+		t.Errorf("created %v, %v", made, err)
 	}
 }
 
 func TestWriteFilesKeepsNestedMounts(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	ref := b.podOf(func(c *container.PodConfig) {
+	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "files", Files: true, GID: -1}, {Name: "data", GID: -1}}
 	})
 	write := func(text string) {
@@ -373,7 +373,7 @@ func TestWriteFilesKeepsNestedMounts(t *testing.T) {
 func TestNewFilesInheritVolumeGroup(t *testing.T) {
 	b := newFixture(t)
 	b.needs("full")
-	ref := b.podOf(func(c *container.PodConfig) {
+	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "disk", GID: 2000}, {Name: "memory", Memory: true, GID: 2000}}
 	})
 	for _, m := range []container.Mount{{Volume: "disk"}, {Volume: "disk", SubPath: "a/b"}, {Volume: "memory"}, {Volume: "memory", SubPath: "a/b"}} {
@@ -384,8 +384,8 @@ func TestNewFilesInheritVolumeGroup(t *testing.T) {
 			}
 		}
 		name := m.Volume + strconv.Itoa(len(m.SubPath))
-		b.in(ref, name+"-writer", "umask 007; mkdir /muster-test/dir; echo shared > /muster-test/dir/file", as(1001))
-		if got := b.in(ref, name+"-reader", "cat /muster-test/dir/file; echo more >> /muster-test/dir/file && stat -c %g /muster-test/dir/file", as(1002)); got != "shared\n2000\n" {
+		b.runIn(ref, name+"-writer", "umask 007; mkdir /muster-test/dir; echo shared > /muster-test/dir/file", as(1001))
+		if got := b.runIn(ref, name+"-reader", "cat /muster-test/dir/file; echo more >> /muster-test/dir/file && stat -c %g /muster-test/dir/file", as(1002)); got != "shared\n2000\n" {
 			t.Errorf("%+v: another user of the group: %q", m, got)
 		}
 	}
@@ -396,14 +396,14 @@ func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
 	withVolume := func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} }
-	ref, other := b.podOf(withVolume), b.podOf(withVolume)
+	ref, other := b.addPod(withVolume), b.addPod(withVolume)
 	pods, own := filepath.Join(b.dir, "pods"), b.Dirs(other)
-	b.in(ref, "a", "echo secret | tee "+b.Dirs(ref).Home+"/file /tmp/file /v/file", func(c *container.ContainerConfig) {
+	b.runIn(ref, "a", "echo secret | tee "+b.Dirs(ref).Home+"/file /tmp/file /v/file", func(c *container.ContainerConfig) {
 		c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}}
 	})
 	for i, readOnly := range []bool{false, true} {
 		name := "b" + strconv.Itoa(i)
-		got := b.in(other, name, "echo mine > "+own.Home+"/"+name+"; find "+pods+" -type f | sort", func(c *container.ContainerConfig) { c.ReadOnlyRoot = readOnly })
+		got := b.runIn(other, name, "echo mine > "+own.Home+"/"+name+"; find "+pods+" -type f | sort", func(c *container.ContainerConfig) { c.ReadOnlyRoot = readOnly })
 		want := own.Pod + "/epoch\n" + own.Home + "/b0\n"
 		if readOnly {
 			want += own.Home + "/b1\n"
@@ -413,15 +413,15 @@ func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
 		}
 	}
 	if text, err := os.ReadFile(filepath.Join(own.Home, "b0")); err != nil || string(text) != "mine\n" {
-		t.Errorf("its own file is %q, %v", text, err)
+		t.Errorf("the container's own file is %q, %v", text, err)
 	}
 }
 
 func TestSubPathCannotEscapeVolume(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
-	b.in(ref, "a", "ln -s /etc /v/out; ln -s ../../.. /v/up; mkdir /v/in; ln -s in /v/link", func(c *container.ContainerConfig) {
+	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
+	b.runIn(ref, "a", "ln -s /etc /v/out; ln -s ../../.. /v/up; mkdir /v/in; ln -s in /v/link", func(c *container.ContainerConfig) {
 		c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}}
 	})
 	for _, sub := range []string{"out", "up", "out/ssl", "../x", "link/../../x"} {
@@ -432,17 +432,17 @@ func TestSubPathCannotEscapeVolume(t *testing.T) {
 			t.Errorf("sub-path %s: %v", sub, err)
 		}
 	}
-	if got := b.in(ref, "c", "touch /v/here; echo $?", func(c *container.ContainerConfig) {
+	if got := b.runIn(ref, "c", "touch /v/here; echo $?", func(c *container.ContainerConfig) {
 		c.Mounts = []container.Mount{{Volume: "v", SubPath: "link", Target: "/v"}}
 	}); got != "0\n" {
-		t.Errorf("a link that stays inside: %q", got)
+		t.Errorf("a symlink within the volume: %q", got)
 	}
 }
 
 func TestReadOnlyRootKeepsTmpAndVolumesWritable(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
-	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
+	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	d := b.Dirs(ref)
 	host := t.TempDir()
 	script := fmt.Sprintf(`for d in %s /var/tmp /tmp %s /muster-v /; do touch $d/muster-file 2>/dev/null && echo yes $d || echo no $d; done`, host, d.Tmp)
@@ -452,7 +452,7 @@ func TestReadOnlyRootKeepsTmpAndVolumesWritable(t *testing.T) {
 		script = strings.Replace(script, strings.Fields(script)[3], host, 1)
 		want = fmt.Sprintf("no %s\nno /var/tmp\nyes /tmp\nyes %s\nyes /muster-v\nno /\n", host, d.Tmp)
 	}
-	if got := b.in(ref, "a", script, func(c *container.ContainerConfig) {
+	if got := b.runIn(ref, "a", script, func(c *container.ContainerConfig) {
 		c.ReadOnlyRoot = true
 		c.Mounts = []container.Mount{{Volume: "v", Target: "/muster-v"}}
 	}); got != want {
@@ -464,7 +464,7 @@ func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
 	b := newFixture(t)
 	const show, want = "grep NoNewPrivs /proc/self/status", "NoNewPrivs:\t1"
 	c := b.sh(show+"; exec sleep 3600", func(c *container.ContainerConfig) { c.NoNewPrivileges = true })
-	b.until("its output", func() bool { return b.log(c.ID) != "" })
+	b.until("the container's output", func() bool { return b.log(c.ID) != "" })
 	if got := b.log(c.ID); got != want+"\n" {
 		t.Errorf("a container has %q, want %q", got, want)
 	}
@@ -483,7 +483,7 @@ func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
 	if os.Geteuid() != 0 {
 		return
 	}
-	if got := b.in(b.ref, "b", "id -u; id -g; id -G", func(c *container.ContainerConfig) {
+	if got := b.runIn(b.ref, "b", "id -u; id -g; id -G", func(c *container.ContainerConfig) {
 		c.UID, c.GID, c.Groups = 1234, 5678, []int{42, 43}
 	}); got != "1234\n5678\n5678 42 43\n" {
 		t.Errorf("user and groups: %q", got)
@@ -506,12 +506,12 @@ func testCapabilities(t *testing.T, b *fixture) {
 	t.Helper()
 	const show = "grep -E '^Cap(Bnd|Eff|Amb)' /proc/self/status | cut -f2"
 	if os.Geteuid() != 0 {
-		if got := b.in(b.ref, "a", show, func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }); strings.Fields(got)[0] != "0000000000000000" {
+		if got := b.runIn(b.ref, "a", show, func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }); strings.Fields(got)[0] != "0000000000000000" {
 			t.Errorf("a non-root user's container has capabilities: %s", got)
 		}
 		_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "b", Argv: []string{"true"}, UID: -1, GID: -1, AddCapabilities: []string{"CHOWN"}})
 		if !errors.Is(err, container.ErrUnsupported) || !strings.Contains(err.Error(), "capabilities.add") {
-			t.Errorf("adding as a non-root user: %v", err)
+			t.Errorf("adding a capability as a non-root user: %v", err)
 		}
 		return
 	}
@@ -535,7 +535,7 @@ func testCapabilities(t *testing.T, b *fixture) {
 		{"added for another user", 1234, []string{"NET_BIND_SERVICE"}, []string{"ALL"}, bind, bind, bind},
 	} {
 		started := time.Now()
-		got := b.in(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {
+		got := b.runIn(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {
 			c.AddCapabilities, c.DropCapabilities = x.add, x.drop
 			if x.uid > 0 {
 				c.UID, c.GID = x.uid, x.uid
@@ -580,20 +580,20 @@ func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	b := newFixtureOf(t, sharePID)
 	sleep := unique()
 	c := b.sh("echo $$; exec sleep "+sleep, func(c *container.ContainerConfig) { c.Name = "main" })
-	b.until("its pid", func() bool { return b.log(c.ID) != "" && running("sleep", sleep) == 1 })
+	b.until("the PID in the log", func() bool { return b.log(c.ID) != "" && running("sleep", sleep) == 1 })
 	pid := strings.TrimSpace(b.log(c.ID))
 	const show = "tr '\\0' ' ' < /proc/"
-	got := b.in(b.ref, "second", show+pid+"/cmdline; echo; "+show+"1/cmdline; echo; ls /proc | grep -c '^[0-9]'; "+
+	got := b.runIn(b.ref, "second", show+pid+"/cmdline; echo; "+show+"1/cmdline; echo; ls /proc | grep -c '^[0-9]'; "+
 		"grep -q hold /proc/1/cmdline && { kill 1; kill -9 1; kill -TERM "+pid+"; }")
 	lines := strings.Split(got, "\n")
 	if n, _ := strconv.Atoi(lines[2]); lines[0] != "sleep "+sleep+" " || !strings.HasSuffix(lines[1], " hold ") || n < 4 || n > 12 {
 		t.Errorf("the second container sees %q", got)
 	}
-	b.until("the end of what it has signalled", func() bool { return !b.find(c.ID).Running })
+	b.until("the signalled process to exit", func() bool { return !b.find(c.ID).Running })
 	if got := b.find(c.ID); got.Signal != int32(syscall.SIGTERM) {
 		t.Errorf("%+v", got)
 	}
-	if b.sh("sleep 3600"); b.thePod().Dead {
+	if b.sh("sleep 3600"); b.listedPod().Dead {
 		t.Error("the pod has died of signals to PID 1")
 	}
 }
@@ -620,11 +620,11 @@ func TestKilledHolderIsRestarted(t *testing.T) {
 			}
 		}
 	}
-	b.until("the container's end", func() bool { return !b.find(c.ID).Running })
+	b.until("the container to exit", func() bool { return !b.find(c.ID).Running })
 	if n := running("sleep", sleep); n != 0 {
 		t.Errorf("%d processes outlive their namespace", n)
 	}
-	if got := b.in(b.ref, "again", "tr '\\0' ' ' < /proc/1/cmdline"); !strings.HasSuffix(strings.TrimSpace(got), " hold") {
+	if got := b.runIn(b.ref, "again", "tr '\\0' ' ' < /proc/1/cmdline"); !strings.HasSuffix(strings.TrimSpace(got), " hold") {
 		t.Errorf("the next container: %q", got)
 	}
 }
@@ -632,7 +632,7 @@ func TestKilledHolderIsRestarted(t *testing.T) {
 func TestHostPIDShowsHostProcesses(t *testing.T) {
 	t.Parallel()
 	b := newFixtureOf(t, hostPID)
-	got := b.in(b.ref, "look", "readlink /proc/self/ns/pid; cat /proc/"+strconv.Itoa(os.Getpid())+"/comm")
+	got := b.runIn(b.ref, "look", "readlink /proc/self/ns/pid; cat /proc/"+strconv.Itoa(os.Getpid())+"/comm")
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
 		t.Fatal(err)
@@ -657,7 +657,7 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 		if os.Geteuid() != 0 && i == 1 {
 			continue // a non-root agent cannot switch users
 		}
-		got := b.in(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {
+		got := b.runIn(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {
 			c.SeccompDefault = true
 			x.set(c)
 		})
@@ -677,8 +677,8 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 			t.Errorf("exec: %v, %q", err, res.Stdout)
 		}
 	}
-	if got := b.in(b.ref, "free", "grep ^Seccomp: /proc/self/status"); got != "Seccomp:\t0\n" {
-		t.Errorf("a container that asks for none: %q", got)
+	if got := b.runIn(b.ref, "free", "grep ^Seccomp: /proc/self/status"); got != "Seccomp:\t0\n" {
+		t.Errorf("a container without a seccomp profile: %q", got)
 	}
 }
 
@@ -689,7 +689,7 @@ func TestLimitsAreEnforced(t *testing.T) {
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
 		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
 	}
-	ref := b.podOf(func(c *container.PodConfig) { c.Limits = container.Limits{PIDs: 64} })
+	ref := b.addPod(func(c *container.PodConfig) { c.Limits = container.Limits{PIDs: 64} })
 	limited := func(l container.Limits) func(*container.ContainerConfig) {
 		return func(c *container.ContainerConfig) { c.Limits = l }
 	}
@@ -701,7 +701,7 @@ func TestLimitsAreEnforced(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.until("its end", func() bool { return !b.find(c.ID).Running })
+		b.until("the command to exit", func() bool { return !b.find(c.ID).Running })
 	}
 	c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 		Name: "memory", Argv: []string{"perl", "-e", "$x = 'x' x 200_000_000; sleep 100"}, WorkingDir: "/", UID: -1, GID: -1,
@@ -710,11 +710,11 @@ func TestLimitsAreEnforced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.until("the kernel has killed it", func() bool { return !b.find(c.ID).Running })
+	b.until("the OOM kill", func() bool { return !b.find(c.ID).Running })
 	if got := b.find(c.ID); got.Reason != "OOMKilled" || got.ExitCode != 137 {
-		t.Errorf("a container beyond its memory ended with %+v", got)
+		t.Errorf("a container over its memory limit exited with %+v", got)
 	}
-	if got := b.in(ref, "memory", "kill -9 $$", limited(container.Limits{MemoryBytes: 32 << 20})); got != "" {
+	if got := b.runIn(ref, "memory", "kill -9 $$", limited(container.Limits{MemoryBytes: 32 << 20})); got != "" {
 		t.Errorf("got %q", got)
 	}
 	l, err := b.List(b.ctx)
@@ -724,16 +724,16 @@ func TestLimitsAreEnforced(t *testing.T) {
 	for _, p := range l.Pods {
 		for _, c := range p.Containers {
 			if p.PodRef == ref && c.Name == "memory" && c.Reason != "Error" {
-				t.Errorf("one that killed itself after the kernel had killed its predecessor ended with %+v", c)
+				t.Errorf("an instance that killed itself after an earlier OOM kill exited with %+v", c)
 			}
 		}
 	}
-	if got := b.in(ref, "pids", "for i in $(seq 100); do sleep 5 & done 2>&1 | tail -n 1; wait", limited(container.Limits{})); !strings.Contains(got, "fork") {
-		t.Errorf("100 processes in a pod of 64: %q", got)
+	if got := b.runIn(ref, "pids", "for i in $(seq 100); do sleep 5 & done 2>&1 | tail -n 1; wait", limited(container.Limits{})); !strings.Contains(got, "fork") {
+		t.Errorf("100 processes with a PID limit of 64: %q", got)
 	}
-	if got := b.in(ref, "cpu", "perl -e '$end = time + 1.5; 1 while time < $end; print((times)[0] < 1 ? \"held\\n\" : \"free\\n\")'",
+	if got := b.runIn(ref, "cpu", "perl -e '$end = time + 1.5; 1 while time < $end; print((times)[0] < 1 ? \"held\\n\" : \"free\\n\")'",
 		limited(container.Limits{MilliCPU: 100})); got != "held\n" {
-		t.Errorf("a tenth of a core: %q", got)
+		t.Errorf("with a CPU limit of 100m: %q", got)
 	}
 	run, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 		Name: "exec", Argv: []string{"sleep", "100"}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"},

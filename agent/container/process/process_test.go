@@ -41,7 +41,7 @@ func start(t testing.TB, dir string, change ...func(*process.Config)) *process.R
 	return r
 }
 
-func plain(c *process.Config) { c.Isolation = supervisor.IsolationNone }
+func withoutIsolation(c *process.Config) { c.Isolation = supervisor.IsolationNone }
 
 func TestProcessConforms(t *testing.T) {
 	t.Parallel()
@@ -61,7 +61,7 @@ func TestProcessWithCgroupsConforms(t *testing.T) {
 func TestPlainProcessesConform(t *testing.T) {
 	t.Parallel()
 	containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {
-		return start(t, t.TempDir(), plain), containertest.Shell
+		return start(t, t.TempDir(), withoutIsolation), containertest.Shell
 	})
 }
 

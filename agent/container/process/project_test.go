@@ -79,7 +79,7 @@ func TestProjectReplacesAllFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 			if fmt.Sprint(got) != fmt.Sprint(want) {
-				t.Fatalf("there is %v, want %v", got, want)
+				t.Fatalf("got %v, want %v", got, want)
 			}
 			hidden, err := filepath.Glob(filepath.Join(dir, "..*"))
 			if err != nil || len(hidden) != 2 { // ..data and its target
@@ -119,12 +119,12 @@ func TestAReaderSeesTheOldFilesOrTheNewOnes(t *testing.T) {
 		// A reader that resolves ..data once sees a consistent set of files.
 		now, err := os.Readlink(filepath.Join(dir, "..data"))
 		if err != nil {
-			t.Fatalf("for a moment there is nothing: %v", err)
+			t.Fatalf("the files were missing during an update: %v", err)
 		}
 		a, errA := os.ReadFile(filepath.Join(dir, now, "a"))
 		b, errB := os.ReadFile(filepath.Join(dir, now, "b"))
 		if errA == nil && errB == nil && string(a) != string(b) {
-			t.Fatalf("a is of %s and b of %s", a, b)
+			t.Fatalf("a has version %s, but b has version %s", a, b)
 		}
 	}
 	close(stop)

@@ -16,7 +16,7 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 		recs, err := p.records(t.Context())
 		switch {
 		case containers < 0 && err == nil:
-			t.Errorf("%s: the supervisor is not asked", when)
+			t.Errorf("%s: the cache is valid, want it invalid", when)
 		case containers >= 0 && (err != nil || len(recs) != containers):
 			t.Errorf("%s: %d containers, %v; want %d", when, len(recs), err, containers)
 		}
@@ -25,7 +25,7 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 		return supervisor.State{Changes: changes, Containers: make([]supervisor.ContainerRecord, containers)}
 	}
 	const asked = -1
-	want(asked, "before it is watched")
+	want(asked, "before the watch starts")
 	p.watched = true
 	want(0, "new")
 	p.changed(state(1, 0))
@@ -33,24 +33,24 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 	p.expectChange(3)
 	want(asked, "a container has started")
 	p.changed(state(2, 0))
-	want(asked, "it has told of what was before that")
+	want(asked, "the watch reported an earlier change")
 	p.changed(state(3, 1))
-	want(1, "it has told of the start")
+	want(1, "the watch reported the start")
 	older := state(2, 0)
 	p.cacheLocked(&older)
-	want(1, "an older answer has come late")
+	want(1, "an older response arrived late")
 	p.invalidate()
-	want(asked, "something else was done")
+	want(asked, "the cache was invalidated")
 	p.changed(state(3, 1))
-	want(asked, "what it has told may be older")
+	want(asked, "the watched state may predate the invalidation")
 	p.refreshed = p.invalidations
-	want(1, "it was asked")
+	want(1, "after a refresh")
 	p.unwatched()
 	want(asked, "the watch has ended")
 	p.changed(state(4, 2))
 	want(2, "watched again")
 	p.changed(supervisor.State{})
-	want(asked, "one of an older version has told of a change")
+	want(asked, "an older supervisor reported a change")
 }
 
 func TestWaitingForRemovalHonorsContext(t *testing.T) {

@@ -30,9 +30,9 @@ func TestUsageIncludesExitedProcesses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachMode(t, func(t *testing.T, b *fixture) {
 				c := b.sh(script)
-				b.until("its time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
+				b.until("the CPU time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
 				high := time.Duration(0)
-				b.until("its end", func() bool {
+				b.until("the command to exit", func() bool {
 					u := b.usage(c.ID)
 					// A process that exits during a scan of /proc may be counted twice or missed in that sample.
 					high = max(high, u.CPU)
@@ -50,9 +50,9 @@ func TestMemoryThatProcessesShareCountsOnce(t *testing.T) {
 	t.Parallel()
 	eachMode(t, func(t *testing.T, b *fixture) {
 		c := b.sh(`exec perl -e '$x = "x" x (48 << 20); for (1..4) { if (!fork) { sleep 1000; exit } } $| = 1; print "ready\n"; sleep 1000'`)
-		b.until("its children", func() bool { return b.log(c.ID) == "ready\n" })
+		b.until("the child processes", func() bool { return b.log(c.ID) == "ready\n" })
 		var u container.Usage
-		b.until("its memory", func() bool { u = b.usage(c.ID); return u.MemoryBytes >= 48<<20 })
+		b.until("the memory usage", func() bool { u = b.usage(c.ID); return u.MemoryBytes >= 48<<20 })
 		if u.MemoryBytes > 128<<20 { // perl may keep two copies of the string
 			t.Errorf("five processes that share 48 MiB hold %d MiB", u.MemoryBytes>>20)
 		}
@@ -80,9 +80,9 @@ func TestExecIsChargedToContainerCgroup(t *testing.T) {
 	}
 	after, _, err := group.Usage()
 	if err != nil || after-before < res.CPU {
-		t.Errorf("the group had %v and has %v (%v); the command took %v", before, after, err, res.CPU)
+		t.Errorf("the cgroup's CPU time went from %v to %v (%v); the command used %v", before, after, err, res.CPU)
 	}
 	if u := b.usage(c.ID); u.CPU < after || u.CPU > after+time.Second {
-		t.Errorf("usage says %v, the group %v", u.CPU, after)
+		t.Errorf("Usage reports %v, the cgroup reports %v", u.CPU, after)
 	}
 }

@@ -19,17 +19,17 @@ func TestStaleFlowsMatchesOnlyOutdatedUDPFlows(t *testing.T) {
 		tcp         bool
 		forgotten   bool
 	}{
-		"to the pod":                           {to: "192.0.2.1:53", answers: "10.77.1.2:5353"},
-		"to the pod before":                    {to: "192.0.2.1:53", answers: "10.77.1.3:5353", forgotten: true},
-		"to another port of the pod":           {to: "192.0.2.1:53", answers: "10.77.1.2:53", forgotten: true},
-		"to the node, from before the pod":     {to: "192.0.2.1:53", answers: "192.0.2.1:53", forgotten: true},
-		"to a pod whose port was taken away":   {to: "192.0.2.1:54", answers: "10.77.1.3:54", forgotten: true},
-		"to a pod through a node port":         {to: "192.0.2.1:30053", answers: "10.77.1.2:53"},
-		"to the node":                          {to: "192.0.2.1:7702", answers: "192.0.2.1:7702"},
-		"to the node's address among its pods": {to: "10.77.1.1:54", answers: "10.77.1.1:54"},
-		"to another agent's pod":               {to: "192.0.2.1:54", answers: "10.77.9.3:54"},
-		"to a port of that number elsewhere":   {to: "198.51.100.1:53", answers: "198.51.100.1:53"},
-		"TCP":                                  {to: "192.0.2.1:80", answers: "10.77.1.3:80", tcp: true},
+		"to the pod":                          {to: "192.0.2.1:53", answers: "10.77.1.2:5353"},
+		"to the previous pod":                 {to: "192.0.2.1:53", answers: "10.77.1.3:5353", forgotten: true},
+		"to another port of the pod":          {to: "192.0.2.1:53", answers: "10.77.1.2:53", forgotten: true},
+		"to the node, older than the pod":     {to: "192.0.2.1:53", answers: "192.0.2.1:53", forgotten: true},
+		"to a pod whose port was unpublished": {to: "192.0.2.1:54", answers: "10.77.1.3:54", forgotten: true},
+		"to a pod through a node port":        {to: "192.0.2.1:30053", answers: "10.77.1.2:53"},
+		"to the node":                         {to: "192.0.2.1:7702", answers: "192.0.2.1:7702"},
+		"to the node's gateway address":       {to: "10.77.1.1:54", answers: "10.77.1.1:54"},
+		"to another agent's pod":              {to: "192.0.2.1:54", answers: "10.77.9.3:54"},
+		"to the same port on another host":    {to: "198.51.100.1:53", answers: "198.51.100.1:53"},
+		"TCP":                                 {to: "192.0.2.1:80", answers: "10.77.1.3:80", tcp: true},
 	} {
 		to, answers := netip.MustParseAddrPort(tc.to), netip.MustParseAddrPort(tc.answers)
 		f := &netlink.ConntrackFlow{
@@ -40,7 +40,7 @@ func TestStaleFlowsMatchesOnlyOutdatedUDPFlows(t *testing.T) {
 			f.Forward.Protocol = unix.IPPROTO_TCP
 		}
 		if got := m.MatchConntrackFlow(f); got != tc.forgotten {
-			t.Errorf("%s: forgotten %v, want %v", name, got, tc.forgotten)
+			t.Errorf("%s: deleted %v, want %v", name, got, tc.forgotten)
 		}
 	}
 }

@@ -53,18 +53,18 @@ func TestSetPersistsAndValidatesCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, bad := range map[string]func(*Cluster){
-		"own too small":             func(c *Cluster) { c.Own = cidr("10.77.1.0/25") },
-		"own with bits":             func(c *Cluster) { c.Own = cidr("10.77.1.1/24") },
-		"own IPv6":                  func(c *Cluster) { c.Own = cidr("fd00::/24") },
-		"all too large":             func(c *Cluster) { c.All = cidr("0.0.0.0/0") },
-		"a node's that is ours":     func(c *Cluster) { c.Nodes = []Node{{"x", ip("192.0.2.2"), cidr("10.77.1.0/24")}} },
-		"a node's that is all":      func(c *Cluster) { c.Nodes = []Node{{"x", ip("192.0.2.2"), cidr("0.0.0.0/0")}} },
-		"a node without an address": func(c *Cluster) { c.Nodes = []Node{{"x", netip.Addr{}, cidr("10.77.9.0/24")}} },
+		"own CIDR too small":                    func(c *Cluster) { c.Own = cidr("10.77.1.0/25") },
+		"own CIDR with host bits":               func(c *Cluster) { c.Own = cidr("10.77.1.1/24") },
+		"own IPv6":                              func(c *Cluster) { c.Own = cidr("fd00::/24") },
+		"cluster CIDR too large":                func(c *Cluster) { c.All = cidr("0.0.0.0/0") },
+		"another node has our CIDR":             func(c *Cluster) { c.Nodes = []Node{{"x", ip("192.0.2.2"), cidr("10.77.1.0/24")}} },
+		"another node's CIDR covers everything": func(c *Cluster) { c.Nodes = []Node{{"x", ip("192.0.2.2"), cidr("0.0.0.0/0")}} },
+		"a node without an address":             func(c *Cluster) { c.Nodes = []Node{{"x", netip.Addr{}, cidr("10.77.9.0/24")}} },
 	} {
 		c := want
 		bad(&c)
 		if err := n.Set(c); err == nil {
-			t.Errorf("%s was taken", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 	again := open(t, dir, fakeAddresses{"a": ip("10.77.1.2")}, log).desired()
@@ -91,7 +91,7 @@ func TestHasCoversPodCIDRsOutsideClusterCIDR(t *testing.T) {
 	}
 	for from, want := range map[string]bool{"10.77.1.2": true, "10.77.2.2": true, "10.99.0.2": true, "10.77.4.2": false, "192.0.2.2": false} {
 		if n.Has(ip(from)) != want {
-			t.Errorf("%s is a pod's: %v, want %v", from, !want, want)
+			t.Errorf("Has(%s) = %v, want %v", from, !want, want)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestHostPortsAreValidatedAndRemovedWithPod(t *testing.T) {
 		"no host port": {{"tcp", 0, 1}}, "no pod port": {{"tcp", 1, 0}}, "another protocol": {{"sctp", 1, 1}}, "too many": make([]Port, maxPorts+1),
 	} {
 		if err := n.Publish("a", ports); err == nil {
-			t.Errorf("%s was taken", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 	must := func(err error) {
@@ -152,20 +152,20 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	var logged bytes.Buffer
 	n := open(t, t.TempDir(), nil, slog.New(slog.NewTextHandler(&logged, nil)))
 	if err := n.flowsDeleted(unix.ENOBUFS); err == nil || !n.stale {
-		t.Errorf("after a failure: %v, to be forgotten %v", err, n.stale)
+		t.Errorf("after a failure: %v, stale flows %v", err, n.stale)
 	}
 	for range 3 {
 		n.stale = true
 		if err := n.flowsDeleted(unix.EINVAL); err != nil || n.stale {
-			t.Errorf("on a kernel that can't: %v, to be forgotten %v", err, n.stale)
+			t.Errorf("without kernel support: %v, stale flows %v", err, n.stale)
 		}
 	}
 	if warnings := strings.Count(logged.String(), "ctnetlink"); warnings != 1 {
-		t.Errorf("said %d times, want once", warnings)
+		t.Errorf("logged %d times, want once", warnings)
 	}
 	n.stale = true
 	if err := n.flowsDeleted(nil); err != nil || n.stale {
-		t.Errorf("after success: %v, to be forgotten %v", err, n.stale)
+		t.Errorf("after success: %v, stale flows %v", err, n.stale)
 	}
 }
 
@@ -224,7 +224,7 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pods[i] = &pod{space: newSpace(t), ref: container.PodRef{UID: uid, Epoch: 1}, ip: address}
+		pods[i] = &pod{namespace: newNamespace(t), ref: container.PodRef{UID: uid, Epoch: 1}, ip: address}
 	}
 	spent, start := cpu(), time.Now()
 	var attaching sync.WaitGroup
@@ -239,8 +239,8 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 	}
 	attaching.Wait()
 	t.Logf("attached %d pods, each in %v, %v CPU", len(pods), (time.Since(start) / time.Duration(len(pods))).Round(10*time.Microsecond), ((cpu() - spent) / time.Duration(len(pods))).Round(10*time.Microsecond))
-	pods[100].answer(pods[100].ip + ":8080")
-	eventually(t, 5*time.Second, reaches(pods[3].space, pods[100].ip+":8080", pods[3].ip))
+	pods[100].serveTCP(pods[100].ip + ":8080")
+	eventually(t, 5*time.Second, reaches(pods[3].namespace, pods[100].ip+":8080", pods[3].ip))
 	const reconciles = 10
 	spent = cpu()
 	for range reconciles {
@@ -248,24 +248,24 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("a look at %d pods costs %v CPU", len(pods), ((cpu() - spent) / reconciles).Round(10*time.Microsecond))
+	t.Logf("a sync with %d pods costs %v CPU", len(pods), ((cpu() - spent) / reconciles).Round(10*time.Microsecond))
 	// Without changes, no reconcile is due.
 	eventually(t, 5*time.Second, h.settled)
 	eventually(t, 5*time.Second, func() error {
 		if h.net.due(time.Now()) {
-			return errors.New("another look is due")
+			return errors.New("another sync is due")
 		}
 		return nil
 	})
 	spent = cpu()
 	for range reconciles {
 		if h.net.due(time.Now()) {
-			t.Error("another look is due without a change")
+			t.Error("another sync is due without a change")
 		}
 	}
-	t.Logf("finding that none is due costs %v CPU", ((cpu() - spent) / reconciles).Round(time.Microsecond))
+	t.Logf("checking whether a sync is due costs %v CPU", ((cpu() - spent) / reconciles).Round(time.Microsecond))
 	if !h.net.due(time.Now().Add(-resyncInterval)) {
-		t.Errorf("no look is due %v after the last", resyncInterval)
+		t.Errorf("no sync is due %v after the last", resyncInterval)
 	}
 	for i, p := range pods {
 		if i%2 == 0 { // the other links are deleted with their network namespaces
@@ -283,5 +283,5 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		}
 		return nil
 	})
-	t.Logf("nothing is left %v after the pods", took.Round(time.Millisecond))
+	t.Logf("cleanup finished %v after the pods were removed", took.Round(time.Millisecond))
 }

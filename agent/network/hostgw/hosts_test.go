@@ -26,16 +26,16 @@ import (
 	"github.com/musterhq/muster/agent/network"
 )
 
-// space is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
-type space struct {
+// namespace is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
+type namespace struct {
 	t      *testing.T
 	ns     netns.NsHandle
 	handle *netlink.Handle
 }
 
-func newSpace(t *testing.T) *space {
+func newNamespace(t *testing.T) *namespace {
 	t.Helper()
-	s := &space{t: t}
+	s := &namespace{t: t}
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -54,7 +54,7 @@ func newSpace(t *testing.T) *space {
 		done <- err
 	}()
 	if err := <-done; err != nil {
-		t.Skipf("no network namespace can be made here: %v", err)
+		t.Skipf("cannot create a network namespace: %v", err)
 	}
 	var err error
 	if s.handle, err = netlink.NewHandleAt(s.ns, unix.NETLINK_ROUTE); err != nil {
@@ -65,9 +65,9 @@ func newSpace(t *testing.T) *space {
 	return s
 }
 
-func (s *space) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(s.ns)) }
+func (s *namespace) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(s.ns)) }
 
-func (s *space) link(name string) netlink.Link {
+func (s *namespace) link(name string) netlink.Link {
 	s.t.Helper()
 	l, err := s.handle.LinkByName(name)
 	if err != nil {
@@ -76,28 +76,28 @@ func (s *space) link(name string) netlink.Link {
 	return l
 }
 
-func (s *space) up(name string) {
+func (s *namespace) up(name string) {
 	s.t.Helper()
 	if err := s.handle.LinkSetUp(s.link(name)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *space) down(name string) {
+func (s *namespace) down(name string) {
 	s.t.Helper()
 	if err := s.handle.LinkSetDown(s.link(name)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *space) address(link, cidr string) {
+func (s *namespace) address(link, cidr string) {
 	s.t.Helper()
 	if err := s.handle.AddrAdd(s.link(link), &netlink.Addr{IPNet: ipNet(netip.MustParsePrefix(cidr))}); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *space) route(cidr, via string) {
+func (s *namespace) route(cidr, via string) {
 	s.t.Helper()
 	r := &netlink.Route{Dst: ipNet(netip.MustParsePrefix(cidr)), Gw: net.ParseIP(via)}
 	if err := s.handle.RouteAdd(r); err != nil {
@@ -106,10 +106,10 @@ func (s *space) route(cidr, via string) {
 }
 
 // do runs f in the namespace.
-func (s *space) do(f func() error) error { return network.InNamespace(s.ns, f) }
+func (s *namespace) do(f func() error) error { return network.InNamespace(s.ns, f) }
 
-// answer runs a TCP server that replies with the client's IP address, until the test ends.
-func (s *space) answer(at string) {
+// serveTCP runs a TCP server that replies with the client's IP address, until the test ends.
+func (s *namespace) serveTCP(at string) {
 	s.t.Helper()
 	var l net.Listener
 	if err := s.do(func() (err error) { l, err = net.Listen("tcp4", at); return err }); err != nil {
@@ -130,7 +130,7 @@ func (s *space) answer(at string) {
 }
 
 // echo runs a UDP server that replies with the client's IP address.
-func (s *space) echo(at string) {
+func (s *namespace) echo(at string) {
 	s.t.Helper()
 	var c net.PacketConn
 	if err := s.do(func() (err error) { c, err = net.ListenPacket("udp4", at); return err }); err != nil {
@@ -149,8 +149,8 @@ func (s *space) echo(at string) {
 	}()
 }
 
-// askUDP sends a packet to an echo server and returns the source address that the server saw.
-func (s *space) askUDP(to string) (from string, err error) {
+// queryUDP sends a packet to an echo server and returns the source address that the server saw.
+func (s *namespace) queryUDP(to string) (from string, err error) {
 	err = s.do(func() error {
 		c, err := net.Dial("udp4", to)
 		if err != nil {
@@ -169,8 +169,8 @@ func (s *space) askUDP(to string) (from string, err error) {
 	return from, err
 }
 
-// ask connects to a TCP server and returns the source address that the server saw.
-func (s *space) ask(to string) (from string, err error) {
+// queryTCP connects to a TCP server and returns the source address that the server saw.
+func (s *namespace) queryTCP(to string) (from string, err error) {
 	err = s.do(func() error {
 		c, err := net.DialTimeout("tcp4", to, 300*time.Millisecond)
 		if err != nil {
@@ -187,7 +187,7 @@ func (s *space) ask(to string) (from string, err error) {
 
 // host is a simulated machine that runs a Network.
 type host struct {
-	*space
+	*namespace
 	name      string
 	address   string // the node's address
 	net       *Network
@@ -208,19 +208,19 @@ func (h *host) Write(p []byte) (int, error) {
 }
 
 // segment creates a LAN with n hosts at 192.0.2.1 and up, and a machine outside the cluster at 192.0.2.99.
-func segment(t *testing.T, n int) (hosts []*host, outsider *space) {
+func segment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces with links between them need root")
 	}
-	lan := newSpace(t)
+	lan := newNamespace(t)
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "lan"
 	if err := lan.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil {
 		t.Fatal(err)
 	}
 	lan.up("lan")
-	join := func(s *space, name, cidr string) {
+	join := func(s *namespace, name, cidr string) {
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name, attrs.MasterIndex, attrs.MTU = name, lan.link("lan").Attrs().Index, 1400
 		if err := lan.handle.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: "eth0", PeerNamespace: netlink.NsFd(s.ns)}); err != nil {
@@ -231,12 +231,12 @@ func segment(t *testing.T, n int) (hosts []*host, outsider *space) {
 		s.up("eth0")
 	}
 	for i := range n {
-		h := &host{space: newSpace(t), name: fmt.Sprint("n", i+1), address: fmt.Sprint("192.0.2.", i+1), log: &bytes.Buffer{}, dir: t.TempDir()}
-		join(h.space, h.name, h.address+"/24")
+		h := &host{namespace: newNamespace(t), name: fmt.Sprint("n", i+1), address: fmt.Sprint("192.0.2.", i+1), log: &bytes.Buffer{}, dir: t.TempDir()}
+		join(h.namespace, h.name, h.address+"/24")
 		hosts = append(hosts, h)
 		h.start()
 	}
-	outsider = newSpace(t)
+	outsider = newNamespace(t)
 	join(outsider, "out", "192.0.2.99/24")
 	return hosts, outsider
 }
@@ -293,14 +293,14 @@ func setCluster(t *testing.T, hosts []*host) {
 
 // pod is a network namespace with an address from its host's pod CIDR.
 type pod struct {
-	*space
+	*namespace
 	ref container.PodRef
 	ip  string
 }
 
 func (h *host) pod(uid string) *pod {
 	h.t.Helper()
-	p := &pod{space: newSpace(h.t), ref: container.PodRef{UID: uid, Epoch: 1}}
+	p := &pod{namespace: newNamespace(h.t), ref: container.PodRef{UID: uid, Epoch: 1}}
 	var err error
 	if p.ip, err = h.allocator.Allocate(uid); err != nil {
 		h.t.Fatal(err)
@@ -336,11 +336,11 @@ func eventually(t *testing.T, within time.Duration, f func() error) time.Duratio
 }
 
 // reaches returns a check that s can connect to the address to, and that the server sees the source address from.
-func reaches(s *space, to, from string) func() error {
+func reaches(s *namespace, to, from string) func() error {
 	return func() error {
-		got, err := s.ask(to)
+		got, err := s.queryTCP(to)
 		if err == nil && got != from {
-			err = fmt.Errorf("%s takes the caller for %s, want %s", to, got, from)
+			err = fmt.Errorf("%s sees the client as %s, want %s", to, got, from)
 		}
 		return err
 	}
@@ -360,10 +360,10 @@ func TestPodsReachOtherHostsWithoutNAT(t *testing.T) {
 	for i, h := range hosts {
 		for j := range 2 {
 			p := h.pod(fmt.Sprintf("pod-%d-%d", i, j))
-			p.answer(p.ip + ":8080")
+			p.serveTCP(p.ip + ":8080")
 			pods = append(pods, p)
 		}
-		h.answer(h.address + ":9090")
+		h.serveTCP(h.address + ":9090")
 	}
 	if got := pods[0].link("eth0").Attrs().MTU; got != 1400 {
 		t.Errorf("mtu %d, want that of the host's own link, 1400", got)
@@ -380,15 +380,15 @@ func TestPodsReachOtherHostsWithoutNAT(t *testing.T) {
 	})
 	for _, from := range pods {
 		for _, to := range pods {
-			eventually(t, 5*time.Second, reaches(from.space, to.ip+":8080", from.ip))
+			eventually(t, 5*time.Second, reaches(from.namespace, to.ip+":8080", from.ip))
 		}
 		for _, h := range hosts {
-			eventually(t, 5*time.Second, reaches(from.space, h.address+":9090", from.ip))
+			eventually(t, 5*time.Second, reaches(from.namespace, h.address+":9090", from.ip))
 		}
 	}
 	for _, h := range hosts {
 		for _, to := range pods {
-			if _, err := h.ask(to.ip + ":8080"); err != nil {
+			if _, err := h.queryTCP(to.ip + ":8080"); err != nil {
 				t.Errorf("node %s to pod %s: %v", h.name, to.ip, err)
 			}
 		}
@@ -400,11 +400,11 @@ func TestOnlyTrafficThatLeavesTheClusterIsMasqueraded(t *testing.T) {
 	hosts, outsider := segment(t, 2)
 	setCluster(t, hosts)
 	a, b := hosts[0].pod("a"), hosts[1].pod("b")
-	b.answer(b.ip + ":8080")
-	outsider.answer("192.0.2.99:80")
-	eventually(t, 5*time.Second, reaches(a.space, "192.0.2.99:80", "192.0.2.1"))
-	eventually(t, 5*time.Second, reaches(b.space, "192.0.2.99:80", "192.0.2.2"))
-	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
+	b.serveTCP(b.ip + ":8080")
+	outsider.serveTCP("192.0.2.99:80")
+	eventually(t, 5*time.Second, reaches(a.namespace, "192.0.2.99:80", "192.0.2.1"))
+	eventually(t, 5*time.Second, reaches(b.namespace, "192.0.2.99:80", "192.0.2.2"))
+	eventually(t, 5*time.Second, reaches(a.namespace, b.ip+":8080", a.ip))
 }
 
 func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
@@ -412,10 +412,10 @@ func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
 	hosts, _ := segment(t, 3)
 	setCluster(t, hosts)
 	a, b, c := hosts[0].pod("a"), hosts[1].pod("b"), hosts[2].pod("c")
-	b.answer(b.ip + ":8080")
-	c.answer(c.ip + ":8080")
+	b.serveTCP(b.ip + ":8080")
+	c.serveTCP(c.ip + ":8080")
 	for _, to := range []*pod{b, c} {
-		eventually(t, 5*time.Second, reaches(a.space, to.ip+":8080", a.ip))
+		eventually(t, 5*time.Second, reaches(a.namespace, to.ip+":8080", a.ip))
 	}
 	hosts[0].down("eth0")
 	eventually(t, 5*time.Second, func() error {
@@ -425,15 +425,15 @@ func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
 		}
 		defer k.close()
 		s, err := k.observe(hosts[0].net.names)
-		if err == nil && len(ours(s)) > 0 {
-			err = fmt.Errorf("%d routes are left", len(ours(s)))
+		if err == nil && len(ownRoutes(s)) > 0 {
+			err = fmt.Errorf("%d routes are left", len(ownRoutes(s)))
 		}
 		return err
 	})
 	hosts[0].up("eth0")
 	took := time.Duration(0)
 	for _, to := range []*pod{b, c} {
-		took += eventually(t, 5*time.Second, reaches(a.space, to.ip+":8080", a.ip))
+		took += eventually(t, 5*time.Second, reaches(a.namespace, to.ip+":8080", a.ip))
 	}
 	t.Logf("pods of two other hosts reached %v after the interface came back", took.Round(time.Millisecond))
 	if took > 5*time.Second {
@@ -441,7 +441,7 @@ func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
 	}
 }
 
-func ours(s *observed) (out []route) {
+func ownRoutes(s *observed) (out []route) {
 	for _, r := range s.routes {
 		if r.ours {
 			out = append(out, r)
@@ -459,11 +459,11 @@ func TestReconcileRepairsDamage(t *testing.T) {
 	if err := h.net.Publish("a", []Port{{"tcp", 80, 8080}}); err != nil {
 		t.Fatal(err)
 	}
-	a.answer("0.0.0.0:8080")
-	b.answer(b.ip + ":8080")
+	a.serveTCP("0.0.0.0:8080")
+	b.serveTCP(b.ip + ":8080")
 	all := func() error {
 		return errors.Join(
-			reaches(a.space, b.ip+":8080", a.ip)(),
+			reaches(a.namespace, b.ip+":8080", a.ip)(),
 			reaches(outsider, h.address+":80", "192.0.2.99")(),
 		)
 	}
@@ -483,10 +483,10 @@ func TestReconcileRepairsDamage(t *testing.T) {
 		"the bridge's address": func() error {
 			return h.handle.AddrDel(h.link(h.net.names.bridge), &netlink.Addr{IPNet: ipNet(netip.MustParsePrefix("10.77.1.1/24"))})
 		},
-		"the bridge":            func() error { return h.handle.LinkDel(h.link(h.net.names.bridge)) },
-		"the pod's place on it": func() error { return h.handle.LinkSetNoMaster(h.link(h.net.names.link("a 1"))) },
-		"the pod's link set up": func() error { return h.handle.LinkSetDown(h.link(h.net.names.link("a 1"))) },
-		"the routes":            routes,
+		"the bridge":                    func() error { return h.handle.LinkDel(h.link(h.net.names.bridge)) },
+		"the pod's bridge port":         func() error { return h.handle.LinkSetNoMaster(h.link(h.net.names.link("a 1"))) },
+		"the up flag of the pod's link": func() error { return h.handle.LinkSetDown(h.link(h.net.names.link("a 1"))) },
+		"the routes":                    routes,
 	} {
 		t.Run(name, func(t *testing.T) { heal(t, harm) })
 	}
@@ -512,57 +512,57 @@ func TestHostPortsForwardToPods(t *testing.T) {
 			if err != nil && filtered == "1" {
 				t.Skipf("the kernel does not filter bridged frames: %v", err)
 			}
-			portsLeadToPods(t, hosts, outsider)
+			testPortsReachPods(t, hosts, outsider)
 		})
 	}
 }
 
-func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
+func testPortsReachPods(t *testing.T, hosts []*host, outsider *namespace) {
 	setCluster(t, hosts)
 	h := hosts[0]
 	a, b, far := h.pod("a"), h.pod("b"), hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
-		p.answer(p.ip + ":8080")
+		p.serveTCP(p.ip + ":8080")
 	}
 	if err := h.net.Publish("a", []Port{{"tcp", 80, 8080}, {"tcp", 81, 8080}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.net.Publish("b", []Port{{"tcp", 81, 8080}}); !errors.Is(err, ErrPortTaken) {
-		t.Errorf("port 81 was given twice: %v", err)
+		t.Errorf("port 81 was published twice: %v", err)
 	}
 	if err := h.net.Publish("b", []Port{{"tcp", 82, 8080}}); err != nil {
 		t.Fatal(err)
 	}
 	at := h.address + ":80"
 	eventually(t, 5*time.Second, reaches(outsider, at, "192.0.2.99"))
-	eventually(t, 5*time.Second, reaches(far.space, at, far.ip))
-	must(t, reaches(h.space, at, h.address))                  // from the node
-	must(t, reaches(a.space, at, "10.77.1.1"))                // from the pod to its own host port
-	must(t, reaches(b.space, at, "10.77.1.1"))                // from another pod on the node
-	must(t, reaches(b.space, a.ip+":8080", b.ip))             // direct connections are not translated
+	eventually(t, 5*time.Second, reaches(far.namespace, at, far.ip))
+	must(t, reaches(h.namespace, at, h.address))              // from the node
+	must(t, reaches(a.namespace, at, "10.77.1.1"))            // from the pod to its own host port
+	must(t, reaches(b.namespace, at, "10.77.1.1"))            // from another pod on the node
+	must(t, reaches(b.namespace, a.ip+":8080", b.ip))         // direct connections are not translated
 	must(t, reaches(outsider, h.address+":82", "192.0.2.99")) // pod b's host port
-	h.answer("127.0.0.1:80")
-	must(t, reaches(h.space, "127.0.0.1:80", "127.0.0.1")) // host ports do not apply to loopback
-	outsider.answer("192.0.2.99:80")
-	must(t, reaches(a.space, "192.0.2.99:80", h.address)) // host ports do not apply to other machines
+	h.serveTCP("127.0.0.1:80")
+	must(t, reaches(h.namespace, "127.0.0.1:80", "127.0.0.1")) // host ports do not apply to loopback
+	outsider.serveTCP("192.0.2.99:80")
+	must(t, reaches(a.namespace, "192.0.2.99:80", h.address)) // host ports do not apply to other machines
 	b.echo(b.ip + ":53")
 	if err := h.net.Publish("b", []Port{{"tcp", 82, 8080}, {"udp", 80, 53}}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, 5*time.Second, func() error {
-		got, err := outsider.askUDP(at)
+		got, err := outsider.queryUDP(at)
 		if err == nil && got != "192.0.2.99" {
-			err = fmt.Errorf("UDP: taken for %s", got)
+			err = fmt.Errorf("UDP: the client was seen as %s", got)
 		}
 		return err
 	})
-	if _, err := outsider.ask(h.address + ":8080"); err == nil { // only the host port is forwarded
+	if _, err := outsider.queryTCP(h.address + ":8080"); err == nil { // only the host port is forwarded
 		t.Error("the node answers on the pod's port")
 	}
 	h.allocator.Release("a")
 	eventually(t, 20*time.Second, func() error { // the periodic check takes up to 3 s
-		if _, err := outsider.ask(at); err == nil {
-			return errors.New("port 80 still leads to a pod that is gone")
+		if _, err := outsider.queryTCP(at); err == nil {
+			return errors.New("port 80 is still forwarded to a removed pod")
 		}
 		return nil
 	})
@@ -572,7 +572,7 @@ func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
 // sender is a UDP client that always sends from the same source port.
 type sender struct{ net.Conn }
 
-func newSender(t *testing.T, s *space, to string) sender {
+func newSender(t *testing.T, s *namespace, to string) sender {
 	t.Helper()
 	var c net.Conn
 	if err := s.do(func() (err error) { c, err = net.Dial("udp4", to); return err }); err != nil {
@@ -601,7 +601,7 @@ func (h *host) flowsDeleted() error {
 	h.net.kernelMu.Lock()
 	defer h.net.kernelMu.Unlock()
 	if h.net.stale {
-		return errors.New("flows are still to be forgotten")
+		return errors.New("stale flows have not been deleted yet")
 	}
 	return nil
 }
@@ -611,12 +611,12 @@ func (h *host) flowsDeleted() error {
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
-		if _, err := h.askUDP(p.ip + ":53"); err != nil {
+		if _, err := h.queryUDP(p.ip + ":53"); err != nil {
 			return err
 		}
 		_ = s.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
 		if _, err := s.Read(make([]byte, 64)); err == nil {
-			return errors.New("the pod that has no port any more is asked")
+			return errors.New("the pod still receives packets on an unpublished port")
 		}
 		return nil
 	}
@@ -678,15 +678,15 @@ func TestAttachIsIdempotentAcrossAgentRestart(t *testing.T) {
 	if err := h.net.Publish("a", []Port{{"tcp", 80, 8080}}); err != nil {
 		t.Fatal(err)
 	}
-	a.answer(a.ip + ":8080")
-	b.answer(b.ip + ":8080")
-	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
+	a.serveTCP(a.ip + ":8080")
+	b.serveTCP(b.ip + ":8080")
+	eventually(t, 5*time.Second, reaches(a.namespace, b.ip+":8080", a.ip))
 	eventually(t, 5*time.Second, reaches(outsider, h.address+":80", "192.0.2.99"))
 	before := h.link(h.net.names.link("a 1")).Attrs().Index
 	h.attach(a)
 	h.stop()
-	must(t, reaches(a.space, b.ip+":8080", a.ip)) // the network works without an agent
-	h.start()                                     // no Set call, so the state comes from the file
+	must(t, reaches(a.namespace, b.ip+":8080", a.ip)) // the network works without an agent
+	h.start()                                         // no Set call, so the state comes from the file
 	if ip, err := h.allocator.Allocate("a"); err != nil || ip != a.ip {
 		t.Errorf("address %s, %v after the restart; want %s", ip, err, a.ip)
 	}
@@ -696,7 +696,7 @@ func TestAttachIsIdempotentAcrossAgentRestart(t *testing.T) {
 	}
 	h.down("eth0")
 	h.up("eth0")
-	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
+	eventually(t, 5*time.Second, reaches(a.namespace, b.ip+":8080", a.ip))
 	must(t, reaches(outsider, h.address+":80", "192.0.2.99"))
 }
 
@@ -720,12 +720,12 @@ func TestAttachReplacesIncompleteAndOutdatedLinks(t *testing.T) {
 	}
 	h.attach(a)
 	b := h.pod("b")
-	b.answer(b.ip + ":8080")
-	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
+	b.serveTCP(b.ip + ":8080")
+	eventually(t, 5*time.Second, reaches(a.namespace, b.ip+":8080", a.ip))
 	// Attach a new epoch of the pod while the old network namespace still exists.
-	again := &pod{space: newSpace(t), ref: container.PodRef{UID: "a", Epoch: 2}, ip: a.ip}
+	again := &pod{namespace: newNamespace(t), ref: container.PodRef{UID: "a", Epoch: 2}, ip: a.ip}
 	h.attach(again)
-	eventually(t, 5*time.Second, reaches(again.space, b.ip+":8080", a.ip))
+	eventually(t, 5*time.Second, reaches(again.namespace, b.ip+":8080", a.ip))
 	if _, err := h.handle.LinkByName(name); err == nil {
 		t.Error("the old link is still there")
 	}
@@ -735,27 +735,27 @@ func TestTwoAgentsShareAMachine(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	one, other := hosts[0], &host{name: "n1b", address: "192.0.2.3", log: &bytes.Buffer{}, dir: t.TempDir()}
-	other.space = one.space // a second agent in the same network namespace, with another address
+	other.namespace = one.namespace // a second agent in the same network namespace, with another address
 	one.address = "192.0.2.1"
-	one.space.address("eth0", "192.0.2.3/24")
+	one.namespace.address("eth0", "192.0.2.3/24")
 	other.start()
 	all := []*host{one, hosts[1], other}
 	setCluster(t, all)
 	a, b, far := one.pod("a"), other.pod("b"), hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
-		p.answer(p.ip + ":8080")
+		p.serveTCP(p.ip + ":8080")
 	}
 	for _, from := range []*pod{a, b, far} {
 		for _, to := range []*pod{a, b, far} {
-			eventually(t, 5*time.Second, reaches(from.space, to.ip+":8080", from.ip))
+			eventually(t, 5*time.Second, reaches(from.namespace, to.ip+":8080", from.ip))
 		}
 	}
 	other.stop()
 	if err := other.clean(); err != nil {
 		t.Fatal(err)
 	}
-	must(t, reaches(a.space, far.ip+":8080", a.ip))
-	must(t, reaches(far.space, a.ip+":8080", far.ip))
+	must(t, reaches(a.namespace, far.ip+":8080", a.ip))
+	must(t, reaches(far.namespace, a.ip+":8080", far.ip))
 }
 
 func (h *host) clean() error {
@@ -774,7 +774,7 @@ func (h *host) settled() error {
 		return err
 	}
 	if steps, problems := plan(h.desired(), s); len(steps)+len(problems) > 0 {
-		return fmt.Errorf("left to do: %v, %q", steps, problems)
+		return fmt.Errorf("remaining steps and problems: %v, %q", steps, problems)
 	}
 	return nil
 }
@@ -818,10 +818,10 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	setCluster(t, hosts)
 	p := h.pod("a")
 	q := hosts[1].pod("b")
-	q.answer(q.ip + ":8080")
-	eventually(t, 5*time.Second, reaches(p.space, q.ip+":8080", p.ip))
+	q.serveTCP(q.ip + ":8080")
+	eventually(t, 5*time.Second, reaches(p.namespace, q.ip+":8080", p.ip))
 	if h.listing() == before {
-		t.Fatal("nothing has changed: the test tells nothing")
+		t.Fatal("the kernel's state did not change, so the test proves nothing")
 	}
 	// Removing a node removes its route.
 	if err := h.net.Set(cluster(hosts[:1], 0)); err != nil {
@@ -834,8 +834,8 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 		}
 		defer k.close()
 		s, err := k.observe(h.net.names)
-		if err == nil && len(ours(s)) > 0 {
-			err = fmt.Errorf("routes %v are left", ours(s))
+		if err == nil && len(ownRoutes(s)) > 0 {
+			err = fmt.Errorf("routes %v are left", ownRoutes(s))
 		}
 		return err
 	})
@@ -856,7 +856,7 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 		t.Errorf("cleaned again: %v", err)
 	}
 	if got, err := theirs.read("theirs"); err != nil || got == nil {
-		t.Errorf("the others' table: %v, %v", got, err)
+		t.Errorf("an unrelated table: %v, %v", got, err)
 	}
 }
 
@@ -869,7 +869,7 @@ func TestOldAgentsNetworkIsRemovedAfterItsLastPod(t *testing.T) {
 	if err := h.net.Publish("old", []Port{{"tcp", 80, 8080}}); err != nil {
 		t.Fatal(err)
 	}
-	old.answer(old.ip + ":8080")
+	old.serveTCP(old.ip + ":8080")
 	eventually(t, 5*time.Second, reaches(outsider, h.address+":80", "192.0.2.99"))
 	h.stop()
 	h.id, h.dir = "again", t.TempDir()
@@ -877,7 +877,7 @@ func TestOldAgentsNetworkIsRemovedAfterItsLastPod(t *testing.T) {
 	setCluster(t, hosts)
 	eventually(t, 5*time.Second, func() error {
 		if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), "ip link delete "+namesOf(h.name).bridge) {
-			return fmt.Errorf("err %w, want what has to be done", err)
+			return fmt.Errorf("err %w, want it to explain the fix", err)
 		}
 		return nil
 	})
@@ -895,12 +895,12 @@ func TestOldAgentsNetworkIsRemovedAfterItsLastPod(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer k.close()
-	if s, err := k.observe(namesOf(h.name)); err != nil || s.table != nil || len(ours(s)) > 0 {
+	if s, err := k.observe(namesOf(h.name)); err != nil || s.table != nil || len(ownRoutes(s)) > 0 {
 		t.Errorf("left: %+v, %v", s, err)
 	}
 	p, q := h.pod("new"), hosts[1].pod("far")
-	q.answer(q.ip + ":8080")
-	eventually(t, 5*time.Second, reaches(p.space, q.ip+":8080", p.ip))
+	q.serveTCP(q.ip + ":8080")
+	eventually(t, 5*time.Second, reaches(p.namespace, q.ip+":8080", p.ip))
 }
 
 func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
@@ -915,7 +915,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 	}
 	eventually(t, 5*time.Second, func() error {
 		if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), "node far (198.51.100.7) is behind 192.0.2.2") || !strings.Contains(err.Error(), "(192.0.2.1)") {
-			return fmt.Errorf("err %w, want both named", err)
+			return fmt.Errorf("err %w, want it to name both nodes", err)
 		}
 		return nil
 	})
@@ -931,7 +931,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.problems) != 2 || h.problems[1] != "" {
-		t.Errorf("told %q, want the problem once and then its end", h.problems)
+		t.Errorf("reported %q, want the problem once and then the recovery", h.problems)
 	}
 	if n := strings.Count(h.log.String(), "reachable"); n != 2 {
 		t.Errorf("%d lines in the log, want 2:\n%s", n, h.log)
@@ -973,17 +973,17 @@ func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
 	setCluster(t, hosts)
 	server := hosts[0].pod("server")
 	target := server.ip + ":8080"
-	server.answer(target)
-	clients := map[string]*space{
-		"pod on the same node": hosts[0].pod("near").space, "pod on another node": hosts[1].pod("far").space,
-		"same node": hosts[0].space, "another node": hosts[1].space,
+	server.serveTCP(target)
+	clients := map[string]*namespace{
+		"pod on the same node": hosts[0].pod("near").namespace, "pod on another node": hosts[1].pod("far").namespace,
+		"same node": hosts[0].namespace, "another node": hosts[1].namespace,
 	}
 	expect := func(address string, want error) {
 		t.Helper()
 		for name, client := range clients {
 			must(t, func() error {
 				for range 20 { // more than the burst of the kernel's ICMP rate limit
-					if _, err := client.ask(address); !errors.Is(err, want) {
+					if _, err := client.queryTCP(address); !errors.Is(err, want) {
 						return fmt.Errorf("%s to %s: got %w, want %w", name, address, err, want)
 					}
 				}

@@ -63,8 +63,8 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		// steps uses BRIDGE and POD as link names. problems lists a substring of each expected message.
 		steps, problems []string
 	}{
-		"nothing is left to do": {},
-		"all is to do": {from: bare, steps: []string{
+		"up to date": {},
+		"a fresh machine": {from: bare, steps: []string{
 			"add bridge BRIDGE", "set alias BRIDGE", "add address 10.77.1.1/24 BRIDGE", "set mtu 9000 BRIDGE", "set up BRIDGE", "forward",
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "delete stale flows",
 		}},
@@ -82,7 +82,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			"set route 10.77.2.0/24 192.0.2.22 eth0", "set rules",
 		}},
 		"a route through another link": {see: func(s *observed) { s.routes[3].link = "eth1" }, steps: []string{"set route 10.77.2.0/24 192.0.2.2 eth0"}},
-		"another's route to the same pods": {see: func(s *observed) { s.routes[3].ours = false }, steps: []string{
+		"a foreign route to the same pods": {see: func(s *observed) { s.routes[3].ours = false }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.2 eth0",
 		}},
 		"another agent of this machine": {see: func(s *observed) { s.addresses = append(s.addresses, address{"eth0", cidr("192.0.2.3/24")}) }, steps: []string{
@@ -105,38 +105,38 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			problems: []string{"pod cidr 10.77.1.0/24 overlaps 10.77.0.0/16 of docker0"}},
 		"another pod CIDR overlaps a local network": {see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
 			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0"}},
-		"a bridge of this node's agent before": {see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"}},
-		"a bridge of this node's agent before, with a pod": {see: func(s *observed) {
+		"a bridge of an earlier agent": {see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"}},
+		"a bridge of an earlier agent, with a pod": {see: func(s *observed) {
 			addOldBridge(s, markOf("n0", "node 1"))
 			s.links[3].master = "muster-0"
 		}, problems: []string{"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete muster-0; nft delete table ip muster_0; ip route flush proto 77), else"}},
-		"a bridge of another cluster's node":         {see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
-		"a bridge without a mark":                    {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
-		"a link with the bridge's name":              {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is a veth, but"}},
-		"a bridge that is down":                      {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
-		"a bridge with another address":              {see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
-		"an interface that takes larger packets now": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
-		"no forwarding":                              {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
-		"a pod's link off the bridge":                {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
-		"a pod's link that is down":                  {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a recently unclaimed link":                  {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
-		"a long unclaimed link":                      {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
+		"a bridge of another cluster's node": {see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
+		"a bridge without an alias":          {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
+		"a link with the bridge's name":      {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is a veth, but"}},
+		"a bridge that is down":              {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
+		"a bridge with another address":      {see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
+		"an interface with a larger MTU":     {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
+		"no forwarding":                      {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
+		"a pod's link off the bridge":        {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
+		"a pod's link that is down":          {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
+		"a recently unclaimed link":          {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
+		"a long unclaimed link":              {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
 		"a link like a pod's without our alias": {see: func(s *observed) {
 			s.links[3].alias, s.links[3].up, s.links[3].unclaimed = "mine", false, staleAfter
 		}},
-		"another's link with an alias like ours": {see: func(s *observed) {
+		"a foreign link with an alias like ours": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = "veth0", false, staleAfter
 		}},
 		"another agent's link": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = namesOf("n2").link("a 1"), false, staleAfter
 		}},
-		"no table":               {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
-		"a rule too many":        {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
-		"a rule of another make": {see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
-		"a range taken out":      {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
+		"no table":                  {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
+		"an extra rule":             {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
+		"a rule of another version": {see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
+		"a missing range":           {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
 		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
 			steps: []string{"set rules"}},
-		"a port of UDP": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
+		"a UDP port": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
 			steps: []string{"set rules", "delete stale flows"}},
 		"stale flows": {see: func(s *observed) { s.stale = true }, steps: []string{"delete stale flows"}},
 		"an obsolete port": {see: func(s *observed) {
@@ -191,7 +191,7 @@ func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 		merged := merge(spans)
 		for i, s := range merged {
 			if s.to.Less(s.from) || i > 0 && !merged[i-1].to.Next().Less(s.from) {
-				t.Fatalf("%v is not in order, or touches", merged)
+				t.Fatalf("%v is unsorted or has adjacent ranges", merged)
 			}
 		}
 		for a := ip("10.0.0.0"); a.Less(ip("10.0.4.0")); a = a.Next() {
@@ -245,7 +245,7 @@ func TestAliasRoundTripsAndRejectsOtherText(t *testing.T) {
 	}
 	for _, other := range []string{"", "muster", "muster u x 10.0.0.1", "muster u 1 10.0.0", "muster u 1 10.0.0.1 more", "Muster u 1 10.0.0.1"} {
 		if got, ok := parseAlias(other); ok {
-			t.Errorf("%q is taken for %+v", other, got)
+			t.Errorf("%q was parsed as %+v", other, got)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 func TestBatchReportsFirstErrorAndContinues(t *testing.T) {
-	s := newSpace(t)
+	s := newNamespace(t)
 	loopback := netip.MustParsePrefix("10.9.8.7/24")
 	if err := network.InNamespace(s.ns, func() error {
 		to, err := openSocket()
@@ -25,7 +25,7 @@ func TestBatchReportsFirstErrorAndContinues(t *testing.T) {
 		}
 		defer to.close()
 		if _, err := to.index("none"); !errors.Is(err, unix.ENODEV) {
-			t.Errorf("index of no link: %v", err)
+			t.Errorf("index of a missing link: %v", err)
 		}
 		failing := newRequest("add address to missing link", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(999, loopback)...)
 		rest := newRequest("set lo up", unix.RTM_SETLINK, 0, up(loopbackIndex))

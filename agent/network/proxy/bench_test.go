@@ -112,7 +112,7 @@ func BenchmarkWrite(b *testing.B) {
 				before := cpu()
 				for i := 1; b.Loop(); i++ {
 					if !f(i) {
-						b.Fatal("not written")
+						b.Fatal("the rules were not written")
 					}
 				}
 				b.ReportMetric(float64(cpu()-before)/float64(b.N), "cpu-ns/op")

@@ -63,8 +63,8 @@ type machine struct {
 	ip, node string
 }
 
-// visit calls f, which may change the thread's network namespace, and changes it back.
-func visit(t testing.TB, f func()) {
+// restoringNamespace calls f, which may change the thread's network namespace, and changes it back.
+func restoringNamespace(t testing.TB, f func()) {
 	runtime.LockOSThread()
 	was, err := netns.Get()
 	check(t, err)
@@ -83,7 +83,7 @@ func newMachine(t testing.TB, ip string) *machine {
 	}
 	m := &machine{t: t, ip: ip}
 	var err error
-	visit(t, func() { m.ns, err = netns.New() })
+	restoringNamespace(t, func() { m.ns, err = netns.New() })
 	check(t, err)
 	m.links, err = netlink.NewHandleAt(m.ns)
 	check(t, err)
@@ -94,7 +94,7 @@ func newMachine(t testing.TB, ip string) *machine {
 
 func (m *machine) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(m.ns)) }
 
-func (m *machine) do(f func()) { visit(m.t, func() { check(m.t, netns.Set(m.ns)); f() }) }
+func (m *machine) do(f func()) { restoringNamespace(m.t, func() { check(m.t, netns.Set(m.ns)); f() }) }
 
 func (m *machine) up(name string) netlink.Link {
 	l, err := m.links.LinkByName(name)

@@ -301,7 +301,7 @@ func TestLeavesAddressesInUseAlone(t *testing.T) {
 	c.n1.mustReach(c.outside.ip+":8080", c.outside)
 	c.n1.stop()
 	c.n2.stop()
-	eventually(t, "the rules of a stopped cluster give way", func() bool {
+	eventually(t, "the rules of a stopped cluster are replaced", func() bool {
 		time.Sleep(100 * time.Millisecond)
 		return c.n1.ask("tcp", web).server == c.b.ip
 	})
