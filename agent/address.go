@@ -104,7 +104,7 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	return ip, nil
 }
 
-// followAddress receives the local address of each coordinator connection. If the node's address changes, it updates all affected parts.
+// followAddress receives the local address of each new session. If the node's address changes, it updates all affected parts.
 func (a *Agent) followAddress(ip netip.Addr) {
 	if !a.address.update(ip) {
 		return

@@ -38,7 +38,7 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession connects to the next coordinator, after replacing an expired or revoked certificate. lastErr ended the previous session.
+// dialSession connects to a coordinator, after replacing an expired or revoked certificate. lastErr ended the previous session.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
 	if reason.Of(lastErr) == reason.Revoked { // the node was deleted
 		a.services.leave()
@@ -50,7 +50,7 @@ func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientCon
 		return nil, err
 	}
 	a.dialer.beginSession()
-	return a.dialer.dial(ctx)
+	return a.dialer.connect(a.dialer.connected)
 }
 
 // welcomed is called when a coordinator accepts a session.
@@ -76,7 +76,7 @@ type dialer struct {
 	join        []string
 	ca          *x509.Certificate
 	certificate *identity.Holder
-	// connected is called with the local address of each connection.
+	// connected is called with the local address of each session's connection.
 	connected   func(netip.Addr)
 	current     atomic.Uint32 // index into join, modulo its length
 	unconfirmed atomic.Bool   // the latest session attempt has not been accepted
@@ -89,11 +89,15 @@ func (d *dialer) beginSession() {
 	}
 }
 
-func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) {
+// dial connects for a call outside the session. Such a connection must not change the node's address, because the session would not
+// report the change.
+func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
+
+func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	to := d.join[int(d.current.Load())%len(d.join)]
 	// Build the TLS config each time, because the server name that identifies the agent changes with its certificate.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
-	opts := append(session.DialOptions(len(d.join)), session.WithDialer(d.connected), grpc.WithTransportCredentials(creds))
+	opts := append(session.DialOptions(len(d.join)), session.WithDialer(connected), grpc.WithTransportCredentials(creds))
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 

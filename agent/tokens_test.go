@@ -3,10 +3,16 @@ package agent
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/identity"
 )
 
 func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
@@ -38,4 +44,15 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 			t.Error("a revoked token is still accepted")
 		}
 	})
+}
+
+// If a review adopted a new address, the agent would not notice that its session still uses the lost one.
+func TestTokenReviewDoesNotChangeTheNodeAddress(t *testing.T) {
+	c := serveJoins(t)
+	d := &dialer{join: []string{c.address}, ca: c.ca, certificate: &identity.Holder{}, connected: func(local netip.Addr) {
+		t.Errorf("the review reported its local address %s", local)
+	}}
+	if err := d.reviewToken(t.Context(), "token"); status.Code(err) != codes.Unimplemented {
+		t.Errorf("got %v, want a response from the fake coordinator", err)
+	}
 }
