@@ -21,7 +21,8 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
 	if a.Why != "" {
-		r.deps.Log.Info("pod action", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind, "why", a.Why, "grace", a.Grace)
+		r.deps.Log.Info("pod action", "pod", w.Pod.Key().String(), "container", a.Container,
+			"action", string(a.Kind), "why", a.Why, "grace", a.Grace)
 	}
 	var err, hookErr error
 	var sandbox container.Pod
@@ -67,7 +68,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
 			r.deps.Failed()
 		}
-		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind, "err", err)
+		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", string(a.Kind), "err", err)
 	case a.Kind == pod.EnsureSandbox:
 		pe.seen = r.observed(pe, &sandbox)
 	case a.Kind == pod.RemoveSandbox:
