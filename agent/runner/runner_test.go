@@ -834,7 +834,7 @@ func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 		if running := b.running(); len(running) != 1 {
 			t.Errorf("running %v, want only the other pod's", running)
 		}
-		if strings.Contains(b.log.String(), "volume not measured") {
+		if strings.Contains(b.log.String(), "cannot measure disk use") {
 			t.Error(b.log.String())
 		}
 	})
