@@ -24,7 +24,11 @@ func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {
 		"hostNetwork":                  {&hostgw.Network{}, true, "nameserver 127.0.0.53\noptions edns0\n"},
 		"a node without a pod network": {nil, false, "nameserver 127.0.0.53\noptions edns0\n"},
 	} {
-		p := &spec.Pod{Spec: spec.PodSpec{HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}}}}
+		p := &spec.Pod{
+			Spec: spec.PodSpec{
+				HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}},
+			},
+		}
 		if got := resolvConf(&dns.Server{}, c.podNet, node)(p); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}

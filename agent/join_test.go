@@ -118,7 +118,10 @@ func serveJoins(t *testing.T) *coordinator {
 		return key
 	}
 	c := &coordinator{t: t, key: newKey()}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true,
+		BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, c.key.Public(), c.key)
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +130,8 @@ func serveJoins(t *testing.T) *coordinator {
 		t.Fatal(err)
 	}
 	key := newKey()
-	creds, err := identity.NewCredentials(key, c.sign(key.Public(), identity.Principal{Kind: identity.KindCoordinator, Name: "c"}, time.Now().Add(time.Hour)), c.ca.Raw)
+	creds, err := identity.NewCredentials(key,
+		c.sign(key.Public(), identity.Principal{Kind: identity.KindCoordinator, Name: "c"}, time.Now().Add(time.Hour)), c.ca.Raw)
 	if err != nil {
 		t.Fatal(err)
 	}

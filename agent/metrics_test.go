@@ -74,7 +74,8 @@ func TestProbesAreCountedUnderTheKubeletsNamesForAsLongAsTheyLast(t *testing.T) 
 	}
 	m.Forget(pod, id)
 	m.Forget(pod, id)
-	if out := served(); strings.Contains(out, `pod_uid="u1"`) || !strings.Contains(out, `prober_probe_duration_seconds_count{`+labels+`,probe_type="Readiness"} 3`) {
+	if out := served(); strings.Contains(out, `pod_uid="u1"`) ||
+		!strings.Contains(out, `prober_probe_duration_seconds_count{`+labels+`,probe_type="Readiness"} 3`) {
 		t.Errorf("13.1 after the first has gone:\n%s", out)
 	}
 	m.Forget(pod, successor)

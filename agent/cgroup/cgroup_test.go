@@ -236,7 +236,8 @@ func TestMakePodFailsWithoutCgroups(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.MakePod("u1-7", Limits{}); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "no freezer cgroups are mounted") {
+	if _, err := m.MakePod("u1-7", Limits{}); !errors.Is(err, ErrUnavailable) ||
+		!strings.Contains(err.Error(), "no freezer cgroups are mounted") {
 		t.Errorf("MakePod: %v", err)
 	}
 	if names, err := m.List(); err != nil || len(names) != 0 {
@@ -292,7 +293,9 @@ func TestInvalidNamesAreRejected(t *testing.T) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	for _, cfg := range []Config{{DataDir: "rel"}, {}, {DataDir: "/d", Parent: "rel"}, {DataDir: "/d", Parent: "/a/../.."}, {DataDir: "/d", Parent: "/"}} {
+	for _, cfg := range []Config{
+		{DataDir: "rel"}, {}, {DataDir: "/d", Parent: "rel"}, {DataDir: "/d", Parent: "/a/../.."}, {DataDir: "/d", Parent: "/"},
+	} {
 		if _, err := New(cfg); err == nil {
 			t.Errorf("%+v was accepted", cfg)
 		}

@@ -18,7 +18,7 @@ func realManager(t *testing.T) *Manager {
 	return manager(t, "")
 }
 
-// realManagerV1 is like real, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
+// realManagerV1 is like realManager, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
 func realManagerV1(t *testing.T) *Manager {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
@@ -205,7 +205,8 @@ func TestKillReachesDaemons(t *testing.T) {
 			if how == "without a freezer" {
 				delete(pod.Dirs, Freezer)
 			}
-			cmd, output := start(t, container, "for i in 1 2 3 4 5; do (setsid sh -c '(trap \"\" TERM; setsid sleep 600) & sleep 600' &) & done; wait; echo; sleep 600")
+			cmd, output := start(t, container,
+				"for i in 1 2 3 4 5; do (setsid sh -c '(trap \"\" TERM; setsid sleep 600) & sleep 600' &) & done; wait; echo; sleep 600")
 			io.ReadFull(output, make([]byte, 1))
 			until(t, "the tree has grown", func() bool {
 				pids, err := pod.Processes()

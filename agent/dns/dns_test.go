@@ -39,7 +39,8 @@ func headless(all ...spec.Endpoint) *spec.ServiceRoute { return &spec.ServiceRou
 
 func shop() spec.ServiceUpdate {
 	return spec.ServiceUpdate{Full: true, Services: map[spec.ObjectName]*spec.ServiceRoute{
-		{Namespace: "shop", Name: "web"}:   headless(endpoint("10.77.1.3", "web-a", "http TCP 8080"), endpoint("10.77.2.3", "web-b", "http TCP 8081", "stats UDP 9")),
+		{Namespace: "shop", Name: "web"}: headless(endpoint("10.77.1.3", "web-a", "http TCP 8080"),
+			endpoint("10.77.2.3", "web-b", "http TCP 8081", "stats UDP 9")),
 		{Namespace: "shop", Name: "empty"}: headless(),
 		{Namespace: "six", Name: "six"}:    headless(endpoint("fd00::1", "six.a")),
 	}}
@@ -64,24 +65,30 @@ func TestServiceNamesResolveToReadyPods(t *testing.T) {
 	names := NewNames()
 	names.Update(shop())
 	for question, want := range map[string]string{
-		"web.shop.svc.cluster.local. A":               "NOERROR; web.shop.svc.cluster.local. 1 IN A 10.77.1.3; web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
-		"WEB.Shop.svc.Cluster.Local. A":               "NOERROR; WEB.Shop.svc.Cluster.Local. 1 IN A 10.77.1.3; WEB.Shop.svc.Cluster.Local. 1 IN A 10.77.2.3",
-		"web.shop.svc.cluster.local. AAAA":            "NOERROR",
-		"six.six.svc.cluster.local. AAAA":             "NOERROR; six.six.svc.cluster.local. 1 IN AAAA fd00::1",
-		"six-a.six.six.svc.cluster.local. AAAA":       "NOERROR; six-a.six.six.svc.cluster.local. 1 IN AAAA fd00::1",
-		"web-b.web.shop.svc.cluster.local. A":         "NOERROR; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
-		"web-c.web.shop.svc.cluster.local. A":         "NXDOMAIN",
-		"empty.shop.svc.cluster.local. A":             "NOERROR",
-		"gone.shop.svc.cluster.local. A":              "NXDOMAIN",
-		"web.other.svc.cluster.local. A":              "NXDOMAIN",
-		"shop.svc.cluster.local. A":                   "NOERROR",
-		"other.svc.cluster.local. A":                  "NXDOMAIN",
-		"svc.cluster.local. A":                        "NOERROR",
-		"cluster.local. A":                            "NOERROR",
-		"pod.cluster.local. A":                        "NXDOMAIN",
-		"a.b.c.web.shop.svc.cluster.local. A":         "NXDOMAIN",
-		"_http._tcp.web.shop.svc.cluster.local. SRV":  "NOERROR; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8080 web-a.web.shop.svc.cluster.local.; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8081 web-b.web.shop.svc.cluster.local.; web-a.web.shop.svc.cluster.local. 1 IN A 10.77.1.3; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
-		"_stats._udp.web.shop.svc.cluster.local. SRV": "NOERROR; _stats._udp.web.shop.svc.cluster.local. 1 IN SRV 0 100 9 web-b.web.shop.svc.cluster.local.; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
+		"web.shop.svc.cluster.local. A": "NOERROR; web.shop.svc.cluster.local. 1 IN A 10.77.1.3; " +
+			"web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
+		"WEB.Shop.svc.Cluster.Local. A": "NOERROR; WEB.Shop.svc.Cluster.Local. 1 IN A 10.77.1.3; " +
+			"WEB.Shop.svc.Cluster.Local. 1 IN A 10.77.2.3",
+		"web.shop.svc.cluster.local. AAAA":      "NOERROR",
+		"six.six.svc.cluster.local. AAAA":       "NOERROR; six.six.svc.cluster.local. 1 IN AAAA fd00::1",
+		"six-a.six.six.svc.cluster.local. AAAA": "NOERROR; six-a.six.six.svc.cluster.local. 1 IN AAAA fd00::1",
+		"web-b.web.shop.svc.cluster.local. A":   "NOERROR; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
+		"web-c.web.shop.svc.cluster.local. A":   "NXDOMAIN",
+		"empty.shop.svc.cluster.local. A":       "NOERROR",
+		"gone.shop.svc.cluster.local. A":        "NXDOMAIN",
+		"web.other.svc.cluster.local. A":        "NXDOMAIN",
+		"shop.svc.cluster.local. A":             "NOERROR",
+		"other.svc.cluster.local. A":            "NXDOMAIN",
+		"svc.cluster.local. A":                  "NOERROR",
+		"cluster.local. A":                      "NOERROR",
+		"pod.cluster.local. A":                  "NXDOMAIN",
+		"a.b.c.web.shop.svc.cluster.local. A":   "NXDOMAIN",
+		"_http._tcp.web.shop.svc.cluster.local. SRV": "NOERROR; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8080 " +
+			"web-a.web.shop.svc.cluster.local.; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8081 " +
+			"web-b.web.shop.svc.cluster.local.; web-a.web.shop.svc.cluster.local. 1 IN A 10.77.1.3; " +
+			"web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
+		"_stats._udp.web.shop.svc.cluster.local. SRV": "NOERROR; _stats._udp.web.shop.svc.cluster.local. 1 IN SRV 0 100 9 " +
+			"web-b.web.shop.svc.cluster.local.; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
 		"_stats._tcp.web.shop.svc.cluster.local. SRV": "NXDOMAIN",
 		"_http._tcp.web.shop.svc.cluster.local. A":    "NOERROR",
 		"_tcp.web.shop.svc.cluster.local. SRV":        "NOERROR",
@@ -125,7 +132,10 @@ func TestReverseLookupFollowsEndpoints(t *testing.T) {
 	if got := names.host(netip.MustParseAddr("10.77.1.3")); got != "" {
 		t.Errorf("after the Service was removed: %q", got)
 	}
-	for name, want := range map[string]string{"3.2.77.10.in-addr.arpa.": "10.77.2.3", "2.77.10.in-addr.arpa.": "invalid IP", "x.in-addr.arpa.": "invalid IP", "example.org.": "invalid IP"} {
+	for name, want := range map[string]string{
+		"3.2.77.10.in-addr.arpa.": "10.77.2.3", "2.77.10.in-addr.arpa.": "invalid IP",
+		"x.in-addr.arpa.": "invalid IP", "example.org.": "invalid IP",
+	} {
 		if got := reverse(name).String(); got != want {
 			t.Errorf("%s asks for %s, want %s", name, got, want)
 		}
@@ -137,7 +147,9 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 		names, want := NewNames(), map[spec.ObjectName]*spec.ServiceRoute{}
 		names.Update(spec.ServiceUpdate{Full: true})
 		name := rapid.Custom(func(t *rapid.T) spec.ObjectName {
-			return spec.ObjectName{Namespace: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "namespace"), Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "name")}
+			return spec.ObjectName{
+				Namespace: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "namespace"), Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "name"),
+			}
 		})
 		for range rapid.IntRange(1, 20).Draw(t, "changes") {
 			n := name.Draw(t, "service")
@@ -219,7 +231,8 @@ func TestQuestionsAreAnsweredOverUDPAndTCP(t *testing.T) {
 		if summary(m) != "NOERROR; web-a.web.shop.svc.cluster.local. 1 IN A 10.77.1.3" || !m.Authoritative || !m.RecursionAvailable {
 			t.Errorf("%s: %v", network, m)
 		}
-		if m := ask(t, network, at, "3.2.77.10.in-addr.arpa.", dns.TypePTR, nil); summary(m) != "NOERROR; 3.2.77.10.in-addr.arpa. 1 IN PTR web-b.web.shop.svc.cluster.local." {
+		if m := ask(t, network, at, "3.2.77.10.in-addr.arpa.", dns.TypePTR,
+			nil); summary(m) != "NOERROR; 3.2.77.10.in-addr.arpa. 1 IN PTR web-b.web.shop.svc.cluster.local." {
 			t.Errorf("%s: %v", network, m)
 		}
 		if m := ask(t, network, at, "example.org.", dns.TypeA, nil); m.Rcode != dns.RcodeServerFailure {
@@ -371,7 +384,9 @@ func TestRunStopsWhileClientIsNotReading(t *testing.T) {
 	long := func(_ context.Context, m *dns.Msg, _, _ string) (*dns.Msg, error) {
 		r := new(dns.Msg).SetReply(m)
 		for range 200 {
-			r.Answer = append(r.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{strings.Repeat("x", 250)}})
+			r.Answer = append(r.Answer, &dns.TXT{
+				Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{strings.Repeat("x", 250)},
+			})
 		}
 		return r, nil
 	}
@@ -496,23 +511,26 @@ func resolvers(t *testing.T, file string, answers map[string]func(*dns.Msg, stri
 func address(ttl uint32) func(*dns.Msg, string) (*dns.Msg, error) {
 	return func(m *dns.Msg, _ string) (*dns.Msg, error) {
 		r := new(dns.Msg).SetReply(m)
-		r.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttl}, A: []byte{192, 0, 2, 1}}}
+		r.Answer = []dns.RR{
+			&dns.A{Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttl}, A: []byte{192, 0, 2, 1}},
+		}
 		return r, nil
 	}
 }
 
 func TestUpstreamsAreTriedInOrder(t *testing.T) {
-	f, asked, _ := resolvers(t, "nameserver 127.77.1.53\nnameserver 192.0.2.10\nnameserver 192.0.2.11\nnameserver 192.0.2.12\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){
-		"192.0.2.10:53": func(*dns.Msg, string) (*dns.Msg, error) { return nil, errors.New("no answer") },
-		"192.0.2.11:53": func(m *dns.Msg, _ string) (*dns.Msg, error) {
-			return new(dns.Msg).SetRcode(m, dns.RcodeServerFailure), nil
-		},
-		"192.0.2.12:53": func(m *dns.Msg, network string) (*dns.Msg, error) {
-			r, err := address(60)(m, network)
-			r.Truncated = network == "udp"
-			return r, err
-		},
-	})
+	f, asked, _ := resolvers(t, "nameserver 127.77.1.53\nnameserver 192.0.2.10\nnameserver 192.0.2.11\nnameserver 192.0.2.12\n",
+		map[string]func(*dns.Msg, string) (*dns.Msg, error){
+			"192.0.2.10:53": func(*dns.Msg, string) (*dns.Msg, error) { return nil, errors.New("no answer") },
+			"192.0.2.11:53": func(m *dns.Msg, _ string) (*dns.Msg, error) {
+				return new(dns.Msg).SetRcode(m, dns.RcodeServerFailure), nil
+			},
+			"192.0.2.12:53": func(m *dns.Msg, network string) (*dns.Msg, error) {
+				r, err := address(60)(m, network)
+				r.Truncated = network == "udp"
+				return r, err
+			},
+		})
 	f.exclude(netip.MustParseAddrPort("127.77.1.53:53")) // the server's own address
 	m, err := f.query(t.Context(), new(dns.Msg).SetQuestion("example.org.", dns.TypeA))
 	if err != nil || len(m.Answer) != 1 || m.Truncated {
@@ -618,23 +636,35 @@ func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
 		server string
 		want   string
 	}{
-		"the default":                              {spec.PodSpec{}, "10.77.1.1", cluster},
-		"the default without a DNS server":         {spec.PodSpec{}, "", ""},
-		"hostNetwork":                              {spec.PodSpec{HostNetwork: true}, "10.77.1.1", ""},
-		"hostNetwork with ClusterFirstWithHostNet": {spec.PodSpec{HostNetwork: true, DNSPolicy: spec.DNSClusterFirstWithHostNet}, "10.77.1.1", cluster},
-		"policy Default":                           {spec.PodSpec{DNSPolicy: spec.DNSDefault}, "10.77.1.1", ""},
+		"the default":                      {spec.PodSpec{}, "10.77.1.1", cluster},
+		"the default without a DNS server": {spec.PodSpec{}, "", ""},
+		"hostNetwork":                      {spec.PodSpec{HostNetwork: true}, "10.77.1.1", ""},
+		"hostNetwork with ClusterFirstWithHostNet": {
+			spec.PodSpec{HostNetwork: true, DNSPolicy: spec.DNSClusterFirstWithHostNet}, "10.77.1.1", cluster,
+		},
+		"policy Default": {spec.PodSpec{DNSPolicy: spec.DNSDefault}, "10.77.1.1", ""},
 		"policy Default with dnsConfig": {
 			spec.PodSpec{DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Nameservers: []string{"192.0.2.9"}}}, "10.77.1.1",
 			"nameserver 192.0.2.1\nnameserver 192.0.2.9\nsearch example.org\n",
 		},
 		"none": {
-			spec.PodSpec{DNSPolicy: spec.DNSNone, DNS: &spec.DNSConfig{Nameservers: []string{"192.0.2.9"}, Searches: []string{"a.b"}, Options: []spec.DNSOption{{Name: "edns0"}}}},
+			spec.PodSpec{
+				DNSPolicy: spec.DNSNone, DNS: &spec.DNSConfig{
+					Nameservers: []string{"192.0.2.9"}, Searches: []string{"a.b"}, Options: []spec.DNSOption{{Name: "edns0"}},
+				},
+			},
 			"10.77.1.1", "nameserver 192.0.2.9\nsearch a.b\noptions edns0\n",
 		},
 		"ClusterFirst with dnsConfig": {
-			spec.PodSpec{DNS: &spec.DNSConfig{Nameservers: []string{"10.77.1.1", "192.0.2.9"}, Searches: []string{"a.b", "cluster.local"}, Options: []spec.DNSOption{{Name: "ndots", Value: "2"}, {Name: "edns0"}}}},
+			spec.PodSpec{
+				DNS: &spec.DNSConfig{
+					Nameservers: []string{"10.77.1.1", "192.0.2.9"}, Searches: []string{"a.b", "cluster.local"},
+					Options: []spec.DNSOption{{Name: "ndots", Value: "2"}, {Name: "edns0"}},
+				},
+			},
 			"10.77.1.1",
-			"nameserver 10.77.1.1\nnameserver 192.0.2.9\nsearch shop.svc.cluster.local svc.cluster.local cluster.local example.org a.b\noptions ndots:2 edns0\n",
+			"nameserver 10.77.1.1\nnameserver 192.0.2.9\n" +
+				"search shop.svc.cluster.local svc.cluster.local cluster.local example.org a.b\noptions ndots:2 edns0\n",
 		},
 	} {
 		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: "p"}, Spec: c.spec}

@@ -127,7 +127,8 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 		}
 		return a
 	}
-	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 0 || got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
+	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 0 ||
+		got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
 		t.Errorf("got %+v", got)
 	}
 	// Two sleep processes act as a supervisor and the agent.
@@ -190,7 +191,8 @@ func register(t *testing.T, dir string, proc *exec.Cmd) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := roundTrip(t, dir, "agent "+strconv.Itoa(st.PID)+" "+strconv.FormatUint(st.StartTime, 10)+" 0 127.0.0.1:0"); !strings.HasPrefix(got, "ok ") {
+	if got := roundTrip(t, dir,
+		"agent "+strconv.Itoa(st.PID)+" "+strconv.FormatUint(st.StartTime, 10)+" 0 127.0.0.1:0"); !strings.HasPrefix(got, "ok ") {
 		t.Fatalf("the guard replied %q", got)
 	}
 }

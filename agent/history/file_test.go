@@ -37,7 +37,10 @@ func TestHistorySurvivesRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	h := New(openTestFile(t, path, nil))
 	for i := range 100 {
-		h.Add(id, spec.Attempt{Start: time.Unix(int64(i), 0), Instance: "i", Output: fmt.Sprint(i % 3), CPU: -1, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure})
+		h.Add(id, spec.Attempt{
+			Start: time.Unix(int64(i), 0), Instance: "i", Output: fmt.Sprint(i % 3), CPU: -1,
+			Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
+		})
 	}
 	if got := h.Last(id, 1000); len(got) != 100 || got[0].Start.Unix() != 0 {
 		t.Errorf("got %d attempts: %s", len(got), starts(got))
@@ -48,7 +51,9 @@ func TestHistorySurvivesRestart(t *testing.T) {
 	if len(got) != 50 || got[49].Start.Unix() != 100 || got[0].Start.Unix() != 51 {
 		t.Fatalf("got %d attempts: %s", len(got), starts(got))
 	}
-	want := spec.Attempt{Start: time.Unix(99, 0), Instance: "i", Output: "0", CPU: -1, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure}
+	want := spec.Attempt{
+		Start: time.Unix(99, 0), Instance: "i", Output: "0", CPU: -1, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
+	}
 	if diff := cmp.Diff(want, got[48]); diff != "" {
 		t.Error(diff)
 	}
@@ -104,7 +109,11 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 			os.Remove(path)
 		}()
 		f := reopen()
-		ids := []spec.ProbeID{{PodUID: "u", Container: "a", Kind: spec.Liveness}, {PodUID: "u", Container: "a", Kind: spec.Readiness}, {PodUID: "v", Container: "b", Kind: spec.Startup}}
+		ids := []spec.ProbeID{
+			{PodUID: "u", Container: "a", Kind: spec.Liveness}, {PodUID: "u", Container: "a", Kind: spec.Readiness}, {
+				PodUID: "v", Container: "b", Kind: spec.Startup,
+			},
+		}
 		added := map[spec.ProbeID][]spec.Attempt{}
 		for i := range rapid.IntRange(1, 60).Draw(rt, "steps") {
 			// Each restart uses a new block, so limit restarts to avoid overwriting data.
@@ -113,8 +122,9 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 			}
 			id := rapid.SampledFrom(ids).Draw(rt, "probe")
 			a := spec.Attempt{Start: time.Unix(int64(i), int64(i)), Outcome: spec.OutcomeWarning, Result: spec.ResultSuccess, Lag: -1,
-				CPU: time.Duration(rapid.IntRange(0, 1<<20).Draw(rt, "cpu")) * time.Microsecond, Instance: rapid.SampledFrom([]string{"", "i", "j"}).Draw(rt, "instance"),
-				Output: rapid.SampledFrom([]string{"", "x", strings.Repeat("y", MaxOutput)}).Draw(rt, "output")}
+				CPU:      time.Duration(rapid.IntRange(0, 1<<20).Draw(rt, "cpu")) * time.Microsecond,
+				Instance: rapid.SampledFrom([]string{"", "i", "j"}).Draw(rt, "instance"),
+				Output:   rapid.SampledFrom([]string{"", "x", strings.Repeat("y", MaxOutput)}).Draw(rt, "output")}
 			f.Add(id, &a)
 			added[id] = append(added[id], a)
 		}

@@ -82,7 +82,8 @@ func TestSlowFollowerDropsAndCountsOldestAttempts(t *testing.T) {
 		t.Fatalf("%d calls", len(calls))
 	}
 	last := calls[2]
-	if last.dropped != 7 || len(last.attempts) != QueueSize || last.attempts[0].Start.Unix() != 8 || last.attempts[QueueSize-1].Start.Unix() != QueueSize+7 {
+	if last.dropped != 7 || len(last.attempts) != QueueSize || last.attempts[0].Start.Unix() != 8 ||
+		last.attempts[QueueSize-1].Start.Unix() != QueueSize+7 {
 		t.Errorf("%d dropped, then %d from %v", last.dropped, len(last.attempts), last.attempts[0].Start.Unix())
 	}
 }

@@ -38,7 +38,8 @@ func TestTheNewestAttemptsAreKeptOldestFirst(t *testing.T) {
 	for i := range 3 * RingSize {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(i), 0)})
 	}
-	if got := h.Last(id, 10*RingSize); len(got) != RingSize || got[0].Start.Unix() != 2*RingSize || got[RingSize-1].Start.Unix() != 3*RingSize-1 {
+	if got := h.Last(id, 10*RingSize); len(got) != RingSize || got[0].Start.Unix() != 2*RingSize ||
+		got[RingSize-1].Start.Unix() != 3*RingSize-1 {
 		t.Errorf("%d kept: %s", len(got), starts(got))
 	}
 }

@@ -40,7 +40,8 @@ func allocate(t testing.TB, a *network.Allocator, uid string) string {
 func TestLowestFreeAddressIsGiven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := open(t, filepath.Join(t.TempDir(), "addresses"))
-		if one, two, again := allocate(t, a, "a"), allocate(t, a, "b"), allocate(t, a, "a"); one != "127.77.3.1" || two != "127.77.3.2" || again != one {
+		if one, two, again := allocate(t, a, "a"), allocate(t, a, "b"), allocate(t, a, "a"); one != "127.77.3.1" ||
+			two != "127.77.3.2" || again != one {
 			t.Errorf("addresses %s, %s, %s", one, two, again)
 		}
 		a.Release("a")
@@ -97,7 +98,10 @@ func TestAllAddressesTaken(t *testing.T) {
 }
 
 func TestDamagedFileIsLoggedAndAddressesAreClaimedBack(t *testing.T) {
-	for name, text := range map[string]string{"cut": `{"node":3,"po`, "out of range": `{"node":3,"pods":{"a":1001}}`, "out of range of a CIDR": `{"cidr":"10.77.3.0/24","pods":{"a":251}}`, "twice": `{"node":3,"pods":{"a":1,"b":1}}`} {
+	for name, text := range map[string]string{
+		"cut": `{"node":3,"po`, "out of range": `{"node":3,"pods":{"a":1001}}`,
+		"out of range of a CIDR": `{"cidr":"10.77.3.0/24","pods":{"a":251}}`, "twice": `{"node":3,"pods":{"a":1,"b":1}}`,
+	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "addresses")
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -222,14 +226,17 @@ func TestAllocatesFromPodCIDRAndPersists(t *testing.T) {
 		t.Error("claims: want b's address refused, a free one accepted, and those of this node and another node ignored")
 	}
 	a = openFlat(t, path, log) // the CIDR comes from the file
-	want := map[string]netip.Addr{"a": netip.MustParseAddr("10.77.3.2"), "b": netip.MustParseAddr("10.77.3.3"), "c": netip.MustParseAddr("10.77.3.4")}
+	want := map[string]netip.Addr{
+		"a": netip.MustParseAddr("10.77.3.2"), "b": netip.MustParseAddr("10.77.3.3"), "c": netip.MustParseAddr("10.77.3.4"),
+	}
 	if got := a.Pods(); !maps.Equal(got, want) {
 		t.Errorf("pods %v, want %v", got, want)
 	}
 	if err := a.Use(own); err != nil || allocate(t, a, "c") != "10.77.3.4" || logged.Len() != 0 {
 		t.Errorf("err %v, log %q; want nothing changed by the same CIDR", err, logged.String())
 	}
-	if err := a.Use(netip.MustParsePrefix("10.77.4.0/24")); err != nil || allocate(t, a, "b") != "10.77.4.2" || !strings.Contains(logged.String(), "dropping pod addresses") {
+	if err := a.Use(netip.MustParsePrefix("10.77.4.0/24")); err != nil || allocate(t, a, "b") != "10.77.4.2" ||
+		!strings.Contains(logged.String(), "dropping pod addresses") {
 		t.Errorf("err %v, log %q; want the addresses of another CIDR forgotten", err, logged.String())
 	}
 	for i := range network.MaxPods - 1 {

@@ -30,19 +30,34 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 		// reportAt lists the samples that cause an event.
 		reportAt []int
 	}{
-		"more than 10%":                         {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
-		"exactly 10%":                           {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
-		"both kinds together":                   {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 400 * time.Millisecond, 400 * time.Millisecond, 6}}, []int{1}},
-		"usage before the first check":          {100, 10, []costSample{{0, "a", min, 0, 9}, {min, "a", min + 500*time.Millisecond, 0, 9}}, nil},
-		"not yet a minute":                      {100, 10, []costSample{{0, "a", 0, 0, 0}, {59 * s, "a", 30 * s, 0, 9}, {s, "a", 30 * s, 0, 9}}, []int{2}},
-		"a past peak":                           {100, 10, []costSample{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
-		"a new instance starts over":            {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "b", 30 * s, 0, 9}, {min, "b", 31 * s, 0, 9}}, []int{2}},
-		"counters were reset":                   {100, 10, []costSample{{0, "a", 30 * s, 0, 9}, {min, "a", 3 * s, 0, 1}, {min, "a", 6 * s, 0, 2}}, []int{2}},
-		"once, and again after an hour":         {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {min, "a", 10 * s, 0, 9}, {58 * min, "a", 600 * s, 0, 9}, {min, "a", 605 * s, 0, 9}}, []int{1, 4}},
-		"another instance warns immediately":    {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3}},
-		"without a limit":                       {0, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
-		"the warning is disabled":               {100, 0, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
-		"a large limit":                         {8000, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2}},
+		"more than 10%": {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
+		"exactly 10%":   {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
+		"both kinds together": {
+			100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 400 * time.Millisecond, 400 * time.Millisecond, 6}}, []int{1},
+		},
+		"usage before the first check": {100, 10, []costSample{{0, "a", min, 0, 9}, {min, "a", min + 500*time.Millisecond, 0, 9}}, nil},
+		"not yet a minute": {
+			100, 10, []costSample{{0, "a", 0, 0, 0}, {59 * s, "a", 30 * s, 0, 9}, {s, "a", 30 * s, 0, 9}}, []int{2},
+		},
+		"a past peak": {100, 10, []costSample{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
+		"a new instance starts over": {
+			100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "b", 30 * s, 0, 9}, {min, "b", 31 * s, 0, 9}}, []int{2},
+		},
+		"counters were reset": {
+			100, 10, []costSample{{0, "a", 30 * s, 0, 9}, {min, "a", 3 * s, 0, 1}, {min, "a", 6 * s, 0, 2}}, []int{2},
+		},
+		"once, and again after an hour": {
+			100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {min, "a", 10 * s, 0, 9},
+				{58 * min, "a", 600 * s, 0, 9}, {min, "a", 605 * s, 0, 9}}, []int{1, 4},
+		},
+		"another instance warns immediately": {
+			100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3},
+		},
+		"without a limit":         {0, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
+		"the warning is disabled": {100, 0, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
+		"a large limit": {
+			8000, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2},
+		},
 		"without an instance there is no event": {100, 10, []costSample{{0, "", 0, 0, 0}, {min, "", 30 * s, 0, 9}}, nil},
 	} {
 		var cost ProbeCost
@@ -58,7 +73,8 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 				}
 			}
 		}
-		if len(reportAt) != len(tc.reportAt) || len(reportAt) > 0 && (reportAt[0] != tc.reportAt[0] || reportAt[len(reportAt)-1] != tc.reportAt[len(reportAt)-1]) {
+		if len(reportAt) != len(tc.reportAt) || len(reportAt) > 0 &&
+			(reportAt[0] != tc.reportAt[0] || reportAt[len(reportAt)-1] != tc.reportAt[len(reportAt)-1]) {
 			t.Errorf("%s: warned at %v, want %v", name, reportAt, tc.reportAt)
 		}
 	}
@@ -71,7 +87,8 @@ func TestCostWarningNamesCostliestProbe(t *testing.T) {
 	e, ok := cost.Check(now.Add(75*time.Second), "a", map[spec.ProbeKind]ProbeUsage{
 		spec.Liveness: {500 * time.Millisecond, 5}, spec.Readiness: {2 * time.Second, 30},
 	}, 100, 10)
-	const want = "Probes take 20.0% of the CPU limit of 100m (more than 10%): 1.5s of CPU time in 1m15s, of which the readiness probe took 1s in 20 attempts"
+	const want = "Probes take 20.0% of the CPU limit of 100m (more than 10%): 1.5s of CPU time in 1m15s, of which the " +
+		"readiness probe took 1s in 20 attempts"
 	if !ok || e.Message != want {
 		t.Errorf("got %q, want %q", e.Message, want)
 	}

@@ -45,7 +45,8 @@ func TestTerminationRecordHasCauseOfKill(t *testing.T) {
 		t.Fatalf("%d termination records are kept", len(e.Terminations))
 	}
 	end := e.Terminations[0]
-	if end.Probe != spec.Liveness || end.Grace != 30*time.Second || !end.StopTime.Equal(now) || end.ExitCode != 143 || !strings.Contains(end.Why, "failed liveness probe") {
+	if end.Probe != spec.Liveness || end.Grace != 30*time.Second || !end.StopTime.Equal(now) ||
+		end.ExitCode != 143 || !strings.Contains(end.Why, "failed liveness probe") {
 		t.Errorf("kept %+v", end)
 	}
 	if n := len(end.Attempts); n != spec.MaxRecordedAttempts || !end.Attempts[n-1].Start.Equal(attempts[len(attempts)-1].Start) {
@@ -58,7 +59,9 @@ func TestHistoryKeepsLastThreeTerminationsWithOOMMemory(t *testing.T) {
 	for i := range int32(5) {
 		id := string(rune('a' + i))
 		now = now.Add(time.Hour)
-		s.Instances = []Instance{{ID: id, Name: "c", Attempt: i + 1, StartedAt: now, FinishedAt: now.Add(time.Second), ExitCode: 137, Signal: 9, Reason: "OOMKilled"}}
+		s.Instances = []Instance{
+			{ID: id, Name: "c", Attempt: i + 1, StartedAt: now, FinishedAt: now.Add(time.Second), ExitCode: 137, Signal: 9, Reason: "OOMKilled"},
+		}
 		asked := 0
 		for range 3 { // repeated listings must not add records
 			plan := m.Decide(now.Add(2*time.Second), w, *s)

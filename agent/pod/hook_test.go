@@ -62,7 +62,9 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 }
 
 func TestFailedPostStartKillsContainerAndAppliesRestartPolicy(t *testing.T) {
-	for policy, restarted := range map[spec.RestartPolicy]bool{spec.RestartAlways: true, spec.RestartOnFailure: true, spec.RestartNever: false} {
+	for policy, restarted := range map[spec.RestartPolicy]bool{
+		spec.RestartAlways: true, spec.RestartOnFailure: true, spec.RestartNever: false,
+	} {
 		t.Run(string(policy), func(t *testing.T) {
 			w := newWorld(t, onePod(withPostStart, withPolicy(policy), withContainer("log")))
 			w.fail[pod.RunPostStart] = pod.Result{Failure: pod.Other, Text: "a secret"}

@@ -48,7 +48,8 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w.step()
 	w.wantActions(t, "ensure sandbox", "start container a")
 	initialized := condition(w.plan.Status, spec.ConditionInitialized)
-	if w.plan.Status.Phase != spec.PhasePending || initialized.Status != spec.ConditionFalse || initialized.Reason != "ContainersNotInitialized" ||
+	if w.plan.Status.Phase != spec.PhasePending || initialized.Status != spec.ConditionFalse ||
+		initialized.Reason != "ContainersNotInitialized" ||
 		initialized.Message != "containers with incomplete status: [a b]" {
 		t.Errorf("phase %s, Initialized %+v", w.plan.Status.Phase, initialized)
 	}

@@ -31,7 +31,10 @@ func heldCondition(w *world) string {
 }
 
 func TestLivenessFailureRestartsImmediatelyIfAllowedOrUnlimited(t *testing.T) {
-	for name, g := range map[string]pod.Limiter{"no restart limit": {}, "allowed": {On: true, Allowed: true}, "allowed while others are deferred": {On: true, Allowed: true, Limiting: true}} {
+	for name, g := range map[string]pod.Limiter{
+		"no restart limit": {}, "allowed": {On: true, Allowed: true},
+		"allowed while others are deferred": {On: true, Allowed: true, Limiting: true},
+	} {
 		w := limited(t, g, spec.Liveness)
 		w.verdict("web", spec.Liveness, spec.ResultFailure)
 		w.step()
@@ -50,7 +53,8 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.Equal(w.now) || heldCondition(w) != "" || w.hasEvent("RestartHeld") {
-		t.Errorf("at first: %d starts, %+v, condition %q; want a deferred restart that is not yet reported", len(w.starts), w.m.Restarts(), heldCondition(w))
+		t.Errorf("at first: %d starts, %+v, condition %q; want a deferred restart that is not yet reported",
+			len(w.starts), w.m.Restarts(), heldCondition(w))
 	}
 	row := w.plan.Probes[0]
 	if row.Kind != spec.Liveness || !row.Deferred || !row.ReportFirst || w.plan.Probes[1].Deferred || w.plan.Probes[1].ReportFirst {
@@ -66,7 +70,8 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	}
 	w.w.Limiter.Limiting = true
 	w.after(time.Hour)
-	if n := len(slices.DeleteFunc(slices.Clone(w.events), func(e string) bool { return !strings.Contains(e, "RestartHeld") })); n != 1 || heldCondition(w) != "True TooManyFail" {
+	if n := len(slices.DeleteFunc(slices.Clone(w.events), func(e string) bool { return !strings.Contains(e, "RestartHeld") })); n != 1 ||
+		heldCondition(w) != "True TooManyFail" {
 		t.Errorf("%d events, condition %q", n, heldCondition(w))
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)

@@ -31,7 +31,8 @@ func TestPodComesUpInOrder(t *testing.T) {
 	for _, c := range s.Conditions {
 		types = append(types, c.Type+"="+string(c.Status))
 	}
-	if want := []string{"PodScheduled=True", "PodReadyToStartContainers=True", "Initialized=True", "ContainersReady=True", "Ready=True"}; !slices.Equal(types, want) {
+	if want := []string{"PodScheduled=True", "PodReadyToStartContainers=True", "Initialized=True",
+		"ContainersReady=True", "Ready=True"}; !slices.Equal(types, want) {
 		t.Errorf("conditions %v, want %v", types, want)
 	}
 	wantEvent(t, w, "Normal Created web Container created")
@@ -209,8 +210,12 @@ func TestProbeKills(t *testing.T) {
 		grace time.Duration
 		again bool
 	}{
-		"liveness": {onePod(live), spec.Liveness, 143, "Normal Killing web Container web failed liveness probe, will be restarted", 30 * time.Second, true},
-		"startup":  {onePod(start), spec.Startup, 143, "Normal Killing web Container web failed startup probe, will be restarted", 30 * time.Second, true},
+		"liveness": {
+			onePod(live), spec.Liveness, 143, "Normal Killing web Container web failed liveness probe, will be restarted", 30 * time.Second, true,
+		},
+		"startup": {
+			onePod(start), spec.Startup, 143, "Normal Killing web Container web failed startup probe, will be restarted", 30 * time.Second, true,
+		},
 		"liveness, grace of the probe": {onePod(live, grace(spec.Liveness, 60*time.Second)), spec.Liveness, 143,
 			"Normal Killing web Container web failed liveness probe, will be restarted", 60 * time.Second, true},
 		"startup, grace of the probe": {onePod(start, grace(spec.Startup, 5*time.Second)), spec.Startup, 143,
@@ -314,7 +319,8 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	w.hold[pod.StopContainer] = false
 	w.finish(w.pending[0])
 	check("a new instance inherits nothing (7.1.1)", false, false)
-	if got := w.plan.Status.Condition(spec.ConditionContainersReady); got.Reason != "ContainersNotReady" || got.Message != "containers with unready status: [web]" {
+	if got := w.plan.Status.Condition(spec.ConditionContainersReady); got.Reason != "ContainersNotReady" ||
+		got.Message != "containers with unready status: [web]" {
 		t.Errorf("ContainersReady %+v", got)
 	}
 	for _, row := range w.plan.Probes {
@@ -392,7 +398,8 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	}
 	w.step()
 	if !w.plan.Stopped || w.removed != 1 || w.plan.Status.Phase != spec.PhaseSucceeded || len(w.starts) != 2 || len(w.plan.Probes) != 0 {
-		t.Errorf("stopped %v, removed %d, phase %s, starts %d, rows %v", w.plan.Stopped, w.removed, w.plan.Status.Phase, len(w.starts), w.plan.Probes)
+		t.Errorf("stopped %v, removed %d, phase %s, starts %d, rows %v",
+			w.plan.Stopped, w.removed, w.plan.Status.Phase, len(w.starts), w.plan.Probes)
 	}
 	// A stopped pod stays stopped even if it is assigned again.
 	w.w.Pod, w.w.Stop = onePod(), false
@@ -574,7 +581,8 @@ func TestRestartPolicyDoesNotApplyToLeaseExpiry(t *testing.T) {
 			if len(w.starts) != 1 || !w.plan.Fenced || w.plan.Stopped || w.plan.Status.Phase != spec.PhaseRunning {
 				t.Fatalf("starts %d, fenced %v, stopped %v, phase %s", len(w.starts), w.plan.Fenced, w.plan.Stopped, w.plan.Status.Phase)
 			}
-			if c.Last.Terminated == nil || c.Last.Terminated.Reason != "LeaseExpired" || c.Last.Terminated.ID != first || c.State.Waiting == nil || c.Ready {
+			if c.Last.Terminated == nil || c.Last.Terminated.Reason != "LeaseExpired" ||
+				c.Last.Terminated.ID != first || c.State.Waiting == nil || c.Ready {
 				t.Errorf("status %+v", c)
 			}
 			w.m.Reassigned()
@@ -701,9 +709,14 @@ func TestStartFailures(t *testing.T) {
 	}{
 		"cannot start":        {pod.CannotStart, spec.RestartAlways, "Warning Failed web Error: no such file", spec.PhaseRunning, 1, "", 0},
 		"cannot start, never": {pod.CannotStart, spec.RestartNever, "Warning Failed web Error: no such file", spec.PhaseFailed, 0, "", -1},
-		"misconfigured":       {pod.Misconfigured, spec.RestartNever, "Warning Failed web Error: no such file", spec.PhasePending, 0, "CreateContainerConfigError", time.Second},
-		"other":               {pod.Other, spec.RestartNever, "Warning Failed web Error: no such file", spec.PhasePending, 0, "RunContainerError", time.Second},
-		"fenced":              {pod.Fenced, spec.RestartNever, "", spec.PhasePending, 0, "LeaseExpired", 200 * time.Millisecond},
+		"misconfigured": {
+			pod.Misconfigured, spec.RestartNever, "Warning Failed web Error: no such file",
+			spec.PhasePending, 0, "CreateContainerConfigError", time.Second,
+		},
+		"other": {
+			pod.Other, spec.RestartNever, "Warning Failed web Error: no such file", spec.PhasePending, 0, "RunContainerError", time.Second,
+		},
+		"fenced": {pod.Fenced, spec.RestartNever, "", spec.PhasePending, 0, "LeaseExpired", 200 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, onePod(withPolicy(tt.policy)))
@@ -713,11 +726,13 @@ func TestStartFailures(t *testing.T) {
 				wantEvent(t, w, tt.event)
 			}
 			c := w.status("web")
-			if w.plan.Status.Phase != tt.phase || c.Restarts != tt.restarts || tt.waiting != "" && (c.State.Waiting == nil || c.State.Waiting.Reason != tt.waiting) {
+			if w.plan.Status.Phase != tt.phase || c.Restarts != tt.restarts || tt.waiting != "" &&
+				(c.State.Waiting == nil || c.State.Waiting.Reason != tt.waiting) {
 				t.Errorf("phase %s, status %+v %+v", w.plan.Status.Phase, c, c.State.Waiting)
 			}
 			if tt.failure == pod.CannotStart && tt.within < 0 {
-				if c.State.Terminated == nil || c.State.Terminated.ExitCode != 128 || c.State.Terminated.Reason != "StartError" || c.State.Terminated.Message != "no such file" {
+				if c.State.Terminated == nil || c.State.Terminated.ExitCode != 128 || c.State.Terminated.Reason != "StartError" ||
+					c.State.Terminated.Message != "no such file" {
 					t.Errorf("status %+v", c.State.Terminated)
 				}
 				return
@@ -757,10 +772,13 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 func TestReadinessGates(t *testing.T) {
 	p := onePod(func(p *spec.Pod, _ *spec.Container) { p.Spec.ReadinessGates = []string{"a.example/x", "b.example/y"} })
 	w := newWorld(t, p)
-	w.m = pod.New(p, &pod.Checkpoint{Status: spec.PodStatus{Conditions: []spec.Condition{{Type: "b.example/y", Status: spec.ConditionFalse, TransitionTime: epoch}}}}, nil, true)
+	w.m = pod.New(p,
+		&pod.Checkpoint{Status: spec.PodStatus{Conditions: []spec.Condition{{Type: "b.example/y",
+			Status: spec.ConditionFalse, TransitionTime: epoch}}}}, nil, true)
 	w.step()
 	ready := condition(w.plan.Status, spec.ConditionReady)
-	if want := `corresponding condition of pod readiness gate "a.example/x" does not exist., the status of pod readiness gate "b.example/y" is not "True", but False`; ready.Status != spec.ConditionFalse ||
+	if want := `corresponding condition of pod readiness gate "a.example/x" does not exist., the status of pod readiness ` +
+		`gate "b.example/y" is not "True", but False`; ready.Status != spec.ConditionFalse ||
 		ready.Reason != "ReadinessGatesNotReady" || ready.Message != want {
 		t.Errorf("Ready %+v, want message %s", ready, want)
 	}
@@ -779,7 +797,8 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	w.exit("b", 1)
 	w.hold[pod.StartContainer] = true
 	w.step() // still not ready, but for another reason
-	if c := condition(w.plan.Status, spec.ConditionReady); !c.TransitionTime.Equal(epoch) || c.Message != "containers with unready status: [web b]" {
+	if c := condition(w.plan.Status, spec.ConditionReady); !c.TransitionTime.Equal(epoch) ||
+		c.Message != "containers with unready status: [web b]" {
 		t.Errorf("Ready %+v, want the old time", c)
 	}
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
@@ -800,7 +819,8 @@ func TestProbeEvents(t *testing.T) {
 	w.step()
 	wantEvent(t, w, "Warning Unhealthy web Liveness probe failed: HTTP probe failed with statuscode: 500")
 	wantEvent(t, w, `Warning Unhealthy web Readiness probe errored and resulted in unknown state: port "x" not found`)
-	if c := condition(w.plan.Status, spec.ConditionProbeErrored); c.Status != spec.ConditionTrue || c.Message != `Readiness probe of container web: port "x" not found` {
+	if c := condition(w.plan.Status, spec.ConditionProbeErrored); c.Status != spec.ConditionTrue ||
+		c.Message != `Readiness probe of container web: port "x" not found` {
 		t.Errorf("ProbeErrored %+v", c)
 	}
 	n := w.statuses

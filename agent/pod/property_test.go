@@ -95,7 +95,8 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 			name := rapid.SampledFrom(names).Draw(t, "container")
 			in := w.instance(name)
 			runs := in != nil && in.Running && !w.s.Dead
-			switch rapid.SampledFrom([]string{"exit", "verdict", "time", "agent", "fail", "supervisor", "fence", "assign", "stop", "long"}).Draw(t, "what") {
+			switch rapid.SampledFrom([]string{"exit", "verdict", "time", "agent", "fail", "supervisor",
+				"fence", "assign", "stop", "long"}).Draw(t, "what") {
 			case "exit":
 				if runs {
 					w.exit(name, rapid.SampledFrom([]int32{0, 1, 137}).Draw(t, "code"))
@@ -109,7 +110,8 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 			case "agent":
 				w.restart()
 			case "fail":
-				kind := rapid.SampledFrom([]pod.ActionKind{pod.EnsureSandbox, pod.StartContainer, pod.StopContainer, pod.RemoveSandbox, pod.RunPostStart}).Draw(t, "action")
+				kind := rapid.SampledFrom([]pod.ActionKind{pod.EnsureSandbox, pod.StartContainer, pod.StopContainer,
+					pod.RemoveSandbox, pod.RunPostStart}).Draw(t, "action")
 				failure := rapid.SampledFrom([]pod.Failure{pod.Misconfigured, pod.Fenced, pod.Other}).Draw(t, "failure")
 				w.fail[kind] = pod.Result{Failure: failure, Text: "no"}
 			case "supervisor", "fence":

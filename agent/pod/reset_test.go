@@ -50,7 +50,8 @@ func TestRestartAllRerunsInitContainersInSameSandbox(t *testing.T) {
 	if restarting.Status != spec.ConditionTrue || restarting.Reason != "RestartAllContainersStarted" || w.plan.Status.Phase.Final() {
 		t.Errorf("phase %s, condition %+v", w.plan.Status.Phase, restarting)
 	}
-	if s := w.status("web"); s.State.Waiting == nil || s.State.Waiting.Reason != "RestartingAllContainers" || s.Last.Terminated.ExitCode != 88 {
+	if s := w.status("web"); s.State.Waiting == nil || s.State.Waiting.Reason != "RestartingAllContainers" ||
+		s.Last.Terminated.ExitCode != 88 {
 		t.Errorf("web has status %+v", s)
 	}
 

@@ -70,7 +70,8 @@ func TestFastPathNeedsIPAddress(t *testing.T) {
 		}
 	}
 	quick("a GET", get(port, nil), Pending)
-	quick("a connection", &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Finished)
+	quick("a connection", &Request{Address: "127.0.0.1",
+		Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Finished)
 	quick("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotStarted)
 	quick("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotStarted)
 	quick("a host name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
@@ -111,7 +112,10 @@ func TestRequestSentByFastPathMatchesNetHTTP(t *testing.T) {
 
 func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 	a := New(nil)
-	ports := []int32{rawServer(t, responses[0], nil, closes), rawServer(t, responses[3], []byte{1, 2, 30}, resets), rawServer(t, responses[5], nil, closes), 1, rawServer(t, "", nil, hangs)}
+	ports := []int32{
+		rawServer(t, responses[0], nil, closes), rawServer(t, responses[3], []byte{1, 2, 30}, resets),
+		rawServer(t, responses[5], nil, closes), 1, rawServer(t, "", nil, hangs),
+	}
 	want := []string{"ok", "HTTP probe failed with statuscode: 503", "ok", "connection refused", "context deadline exceeded"}
 	for range 3 {
 		var dones []*resultRecorder
@@ -173,7 +177,9 @@ func TestSocketIsReusedAfterSuccessAndPeerClose(t *testing.T) {
 		})
 	}
 	good, bad, open := closing(responses[0]), closing(responses[3]), rawServer(t, responses[0], nil, hangs)
-	tcp := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}}}
+	tcp := &Request{
+		Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}},
+	}
 	for i, c := range []struct {
 		q     *Request
 		want  string
@@ -263,7 +269,8 @@ func TestSelfConnectionIsDetected(t *testing.T) {
 
 func TestPanicAffectsOnlyItsAttempt(t *testing.T) {
 	c := &conn{} // the nil request causes a panic
-	if next := c.advance(nil); next != finished || c.result.Outcome != spec.OutcomeErrored || !strings.HasPrefix(c.result.Output, "a bug in muster: panic: ") {
+	if next := c.advance(nil); next != finished || c.result.Outcome != spec.OutcomeErrored ||
+		!strings.HasPrefix(c.result.Output, "a bug in muster: panic: ") {
 		t.Errorf("%v %+v", next, c.result)
 	}
 }
@@ -275,7 +282,8 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 	port := port32(t)
 	a := New(nil)
-	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil)) // create the epoll instance; a failed attempt leaves no spare socket
+	// create the epoll instance; a failed attempt leaves no spare socket
+	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil))
 	none := was
 	none.Cur = 3
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {

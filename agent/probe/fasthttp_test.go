@@ -84,7 +84,8 @@ const enough = 10 * time.Second
 // reusing is shared between tests, so that the fast path also runs on reused sockets.
 var reusing = New(nil)
 
-// attemptOnBothPaths runs an attempt on the fast and the standard path and requires equal results. If either may have timed out under load, it
+// attemptOnBothPaths runs an attempt on the fast and the standard path and requires equal
+// results. If either may have timed out under load, it
 // retries with a longer timeout.
 func attemptOnBothPaths(t testing.TB, q *Request) Result {
 	t.Helper()
@@ -195,12 +196,16 @@ func TestBothPathsReportDialErrorsAlike(t *testing.T) {
 	refused := int32(l.Addr().(*net.TCPAddr).Port)
 	l.Close()
 	tcp := func(port int32, address string) *Request {
-		return &Request{Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address}
+		return &Request{
+			Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address,
+		}
 	}
-	if a := attemptOnBothPaths(t, tcp(refused, "127.0.0.1")); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: connect: connection refused", refused) {
+	if a := attemptOnBothPaths(t, tcp(refused, "127.0.0.1")); a.Outcome != spec.OutcomeFailure ||
+		a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: connect: connection refused", refused) {
 		t.Errorf("TCP refused: %v", a)
 	}
-	if a := attemptOnBothPaths(t, get(refused, nil)); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "connect: connection refused") {
+	if a := attemptOnBothPaths(t, get(refused, nil)); a.Outcome != spec.OutcomeFailure ||
+		!strings.HasSuffix(a.Output, "connect: connection refused") {
 		t.Errorf("refused: %v", a)
 	}
 	// Connects hang when the accept queue is full.
@@ -258,7 +263,9 @@ func TestFastPathLeaksNoDescriptorOrGoroutine(t *testing.T) {
 		}
 		return len(entries)
 	}
-	a, ports := New(nil), []int32{rawServer(t, responses[0], nil, closes), rawServer(t, responses[5], nil, hangs), rawServer(t, responses[13], nil, resets), 1}
+	a, ports := New(nil), []int32{
+		rawServer(t, responses[0], nil, closes), rawServer(t, responses[5], nil, hangs), rawServer(t, responses[13], nil, resets), 1,
+	}
 	attempt := func() {
 		for _, p := range ports {
 			a.Attempt(t.Context(), get(p, nil))

@@ -61,7 +61,9 @@ func serveGRPC(t *testing.T, address string, s healthpb.HealthServer, opts ...gr
 }
 
 func check(address string, port int32, service string, timeout time.Duration) *Request {
-	return &Request{Address: address, Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{GRPC: &spec.GRPCAction{Port: port, Service: service}}}}
+	return &Request{
+		Address: address, Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{GRPC: &spec.GRPCAction{Port: port, Service: service}}},
+	}
 }
 
 func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
@@ -73,9 +75,13 @@ func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
 		want    spec.Outcome
 		output  string
 	}{
-		"3.5 serving":           {answering(healthpb.HealthCheckResponse_SERVING), "", spec.OutcomeSuccess, "service healthy"},
-		"3.5 not serving":       {answering(healthpb.HealthCheckResponse_NOT_SERVING), "", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
-		"3.5 unknown":           {answering(healthpb.HealthCheckResponse_UNKNOWN), "", spec.OutcomeFailure, `service unhealthy (responded with "UNKNOWN")`},
+		"3.5 serving": {answering(healthpb.HealthCheckResponse_SERVING), "", spec.OutcomeSuccess, "service healthy"},
+		"3.5 not serving": {
+			answering(healthpb.HealthCheckResponse_NOT_SERVING), "", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`,
+		},
+		"3.5 unknown": {
+			answering(healthpb.HealthCheckResponse_UNKNOWN), "", spec.OutcomeFailure, `service unhealthy (responded with "UNKNOWN")`,
+		},
 		"3.5 an unknown status": {answering(7), "", spec.OutcomeFailure, `service unhealthy (responded with "7")`},
 		"3.5 the whole server":  {known, "", spec.OutcomeSuccess, "service healthy"},
 		"3.5 a named service":   {known, "db", spec.OutcomeFailure, `service unhealthy (responded with "NOT_SERVING")`},
@@ -85,7 +91,9 @@ func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
 			"error: this server does not implement the grpc health protocol (grpc.health.v1.Health): unknown service grpc.health.v1.Health"},
 		"3.5 permission denied": {refusing(codes.PermissionDenied, "no"), "", spec.OutcomeFailure,
 			"error: health rpc probe failed: rpc error: code = PermissionDenied desc = no"},
-		"3.5 deadline exceeded": {refusing(codes.DeadlineExceeded, "late"), "", spec.OutcomeFailure, "timeout: health rpc did not complete within 5s"},
+		"3.5 deadline exceeded": {
+			refusing(codes.DeadlineExceeded, "late"), "", spec.OutcomeFailure, "timeout: health rpc did not complete within 5s",
+		},
 		"a long error is truncated": {refusing(codes.Internal, strings.Repeat("x", 2*MaxOutput)), "", spec.OutcomeFailure,
 			("error: health rpc probe failed: rpc error: code = Internal desc = " + strings.Repeat("x", MaxOutput))[:MaxOutput]},
 	} {
@@ -106,7 +114,8 @@ func TestGRPCProbeSupportsIPv6(t *testing.T) {
 	}
 	closed := closedPort(t)
 	got := New(nil).Attempt(t.Context(), check("::1", closed, "", time.Second))
-	if want := fmt.Sprintf(`timeout: failed to connect service "[::1]:%d" within 1s: context deadline exceeded`, closed); got.Outcome != spec.OutcomeFailure || got.Output != want {
+	if want := fmt.Sprintf(`timeout: failed to connect service "[::1]:%d" within 1s: context deadline exceeded`,
+		closed); got.Outcome != spec.OutcomeFailure || got.Output != want {
 		t.Errorf("refused: %v %q, want %q", got.Outcome, got.Output, want)
 	}
 }
@@ -114,11 +123,12 @@ func TestGRPCProbeSupportsIPv6(t *testing.T) {
 func TestGRPCProbeSendsOnlyServiceName(t *testing.T) {
 	var asked *healthpb.HealthCheckRequest
 	var md metadata.MD
-	port := serveGRPC(t, "127.0.0.1", healthServer{check: func(ctx context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-		asked = r
-		md, _ = metadata.FromIncomingContext(ctx)
-		return &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}, nil
-	}})
+	port := serveGRPC(t, "127.0.0.1",
+		healthServer{check: func(ctx context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+			asked = r
+			md, _ = metadata.FromIncomingContext(ctx)
+			return &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}, nil
+		}})
 	if got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "muster.v1.Web", 5*time.Second)); got.Outcome != spec.OutcomeSuccess {
 		t.Fatalf("got %v %q", got.Outcome, got.Output)
 	}
@@ -181,7 +191,8 @@ func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
 			port, start := tc.port(t), time.Now()
 			got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", timeout))
 			took := time.Since(start)
-			if want := fmt.Sprintf(`timeout: failed to connect service "127.0.0.1:%d" within %v: context deadline exceeded`, port, timeout); got.Outcome != spec.OutcomeFailure || got.Output != want {
+			if want := fmt.Sprintf(`timeout: failed to connect service "127.0.0.1:%d" within %v: context deadline exceeded`,
+				port, timeout); got.Outcome != spec.OutcomeFailure || got.Output != want {
 				t.Errorf("got %v %q, want %q", got.Outcome, got.Output, want)
 			}
 			if lo, hi := timeout, timeout+8*time.Second; tc.waits && (took < lo || took > hi) {
@@ -206,18 +217,20 @@ func TestACallOverTLSVerifiesNoCertificate(t *testing.T) {
 	}
 	q = check("127.0.0.1", serveGRPC(t, "127.0.0.1", answering(healthpb.HealthCheckResponse_SERVING)), "", time.Second)
 	q.Probe.GRPC.Mode = spec.ModeTLS
-	if got := New(nil).Attempt(t.Context(), q); got.Outcome != spec.OutcomeFailure || !strings.HasPrefix(got.Output, "timeout: failed to connect service") {
+	if got := New(nil).Attempt(t.Context(), q); got.Outcome != spec.OutcomeFailure ||
+		!strings.HasPrefix(got.Output, "timeout: failed to connect service") {
 		t.Errorf("3.5 a server without TLS: %v %q", got.Outcome, got.Output)
 	}
 }
 
 func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	gone := make(chan struct{})
-	port := serveGRPC(t, "127.0.0.1", healthServer{check: func(ctx context.Context, _ *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-		<-ctx.Done()
-		close(gone)
-		return nil, ctx.Err()
-	}})
+	port := serveGRPC(t, "127.0.0.1",
+		healthServer{check: func(ctx context.Context, _ *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+			<-ctx.Done()
+			close(gone)
+			return nil, ctx.Err()
+		}})
 	const timeout = 3 * time.Second // includes the time to connect
 	start := time.Now()
 	got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", timeout))
@@ -235,11 +248,12 @@ func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 }
 
 func TestOversizedGRPCResponseFails(t *testing.T) {
-	port := serveGRPC(t, "127.0.0.1", healthServer{check: func(context.Context, *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-		r := &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}
-		r.ProtoReflect().SetUnknown(append([]byte{0x7a, 0x80, 0x80, 0x01}, make([]byte, 1<<14)...)) // field 15: 16 KiB
-		return r, nil
-	}})
+	port := serveGRPC(t, "127.0.0.1",
+		healthServer{check: func(context.Context, *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+			r := &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}
+			r.ProtoReflect().SetUnknown(append([]byte{0x7a, 0x80, 0x80, 0x01}, make([]byte, 1<<14)...)) // field 15: 16 KiB
+			return r, nil
+		}})
 	got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", 5*time.Second))
 	if got.Outcome != spec.OutcomeFailure || !strings.Contains(got.Output, "received message larger than max") {
 		t.Errorf("got %v %q", got.Outcome, got.Output)

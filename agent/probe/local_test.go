@@ -27,12 +27,18 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 		want   spec.Outcome
 		output string
 	}{
-		"3.2.2 exit 0":                      {[]string{"sh", "-c", "echo err >&2; echo out"}, spec.OutcomeSuccess, "out\nerr\n"},
-		"3.2.2 exit 3":                      {[]string{"sh", "-c", "echo bad; exit 3"}, spec.OutcomeFailure, "bad\n"},
-		"3.2.2 death by signal":             {[]string{"sh", "-c", "kill -9 $$"}, spec.OutcomeFailure, ""},
-		"3.2.4 missing binary":              {[]string{"no-such-program"}, spec.OutcomeErrored, "no-such-program: cannot start: executable file not found in $PATH"},
-		"3.2.4 missing file":                {[]string{"/no/such"}, spec.OutcomeErrored, "/no/such: cannot start: fork/exec /no/such: no such file or directory"},
-		"3.2.3 output is truncated":         {[]string{"sh", "-c", "head -c 20000 /dev/zero | tr '\\0' x"}, spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
+		"3.2.2 exit 0":          {[]string{"sh", "-c", "echo err >&2; echo out"}, spec.OutcomeSuccess, "out\nerr\n"},
+		"3.2.2 exit 3":          {[]string{"sh", "-c", "echo bad; exit 3"}, spec.OutcomeFailure, "bad\n"},
+		"3.2.2 death by signal": {[]string{"sh", "-c", "kill -9 $$"}, spec.OutcomeFailure, ""},
+		"3.2.4 missing binary": {
+			[]string{"no-such-program"}, spec.OutcomeErrored, "no-such-program: cannot start: executable file not found in $PATH",
+		},
+		"3.2.4 missing file": {
+			[]string{"/no/such"}, spec.OutcomeErrored, "/no/such: cannot start: fork/exec /no/such: no such file or directory",
+		},
+		"3.2.3 output is truncated": {
+			[]string{"sh", "-c", "head -c 20000 /dev/zero | tr '\\0' x"}, spec.OutcomeSuccess, strings.Repeat("x", MaxOutput),
+		},
 		"3.2.5 a child holds the pipe":      {[]string{"sh", "-c", "sleep 30 & echo bad; exit 1"}, spec.OutcomeFailure, "bad\n"},
 		"custom environment and PATH":       {[]string{"healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},
 		"relative to the working directory": {[]string{"./healthy"}, spec.OutcomeSuccess, "me in " + dir + "\n"},

@@ -34,12 +34,21 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 		want   spec.Outcome
 		output string
 	}{
-		"3.2.2 exit 0":                 {fakeExec{res: container.ExecResult{Stdout: []byte("out"), Stderr: []byte("err")}}, spec.OutcomeSuccess, "outerr"},
-		"3.2.2 exit 1":                 {fakeExec{res: container.ExecResult{ExitCode: 1, Stderr: []byte("bad")}}, spec.OutcomeFailure, "bad"},
-		"3.2.2 time-out":               {fakeExec{err: fmt.Errorf("exec: %w", container.ErrTimeout)}, spec.OutcomeFailure, `command timed out: "cat /x" timed out after 1s`},
-		"3.2.4 missing binary":         {fakeExec{err: fmt.Errorf("cat: %w", container.ErrCannotStart)}, spec.OutcomeErrored, "cat: cannot start"},
+		"3.2.2 exit 0": {
+			fakeExec{res: container.ExecResult{Stdout: []byte("out"), Stderr: []byte("err")}}, spec.OutcomeSuccess, "outerr",
+		},
+		"3.2.2 exit 1": {fakeExec{res: container.ExecResult{ExitCode: 1, Stderr: []byte("bad")}}, spec.OutcomeFailure, "bad"},
+		"3.2.2 time-out": {
+			fakeExec{err: fmt.Errorf("exec: %w", container.ErrTimeout)}, spec.OutcomeFailure, `command timed out: "cat /x" timed out after 1s`,
+		},
+		"3.2.4 missing binary": {
+			fakeExec{err: fmt.Errorf("cat: %w", container.ErrCannotStart)}, spec.OutcomeErrored, "cat: cannot start",
+		},
 		"3.2.2 the runtime has failed": {fakeExec{err: errors.New("no answer")}, spec.OutcomeErrored, "no answer"},
-		"3.2.3 output is truncated":    {fakeExec{res: container.ExecResult{Stdout: make([]byte, MaxOutput), Stderr: []byte("more")}}, spec.OutcomeSuccess, strings.Repeat("\x00", MaxOutput)},
+		"3.2.3 output is truncated": {
+			fakeExec{res: container.ExecResult{Stdout: make([]byte, MaxOutput), Stderr: []byte("more")}},
+			spec.OutcomeSuccess, strings.Repeat("\x00", MaxOutput),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"cat", "/x"}}}, Timeout: time.Second}
@@ -104,16 +113,23 @@ func TestHTTPResponsesAreJudgedByStatus(t *testing.T) {
 		want   spec.Outcome
 		output string
 	}{
-		"3.3.8 200":                        {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", spec.OutcomeSuccess, "hi"},
-		"3.3.8 299":                        {"HTTP/1.1 299 X\r\n\r\n", spec.OutcomeSuccess, ""},
-		"3.3.8 404":                        {"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\nsecret", spec.OutcomeFailure, "HTTP probe failed with statuscode: 404"},
-		"3.3.8 500":                        {"HTTP/1.1 500 X\r\n\r\n", spec.OutcomeFailure, "HTTP probe failed with statuscode: 500"},
-		"3.3.7 304":                        {"HTTP/1.1 304 X\r\n\r\n", spec.OutcomeWarning, "Probe terminated redirects, Response body: "},
-		"3.3.7 another host":               {"HTTP/1.1 302 X\r\nLocation: http://elsewhere.test/\r\nContent-Length: 2\r\n\r\ngo", spec.OutcomeWarning, "Probe terminated redirects, Response body: go"},
-		"3.3.9 a body over the read limit": {"HTTP/1.1 200 OK\r\n\r\n" + strings.Repeat("x", 2*MaxOutput), spec.OutcomeSuccess, strings.Repeat("x", MaxOutput)},
-		"3.3.8 nothing":                    {"", spec.OutcomeFailure, "EOF"},
-		"3.3.8 no HTTP":                    {"220 ready\r\n\r\n", spec.OutcomeFailure, "malformed HTTP"},
-		"3.3.10 a truncated body":          {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi", spec.OutcomeFailure, "reading the body"},
+		"3.3.8 200": {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", spec.OutcomeSuccess, "hi"},
+		"3.3.8 299": {"HTTP/1.1 299 X\r\n\r\n", spec.OutcomeSuccess, ""},
+		"3.3.8 404": {
+			"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\nsecret", spec.OutcomeFailure, "HTTP probe failed with statuscode: 404",
+		},
+		"3.3.8 500": {"HTTP/1.1 500 X\r\n\r\n", spec.OutcomeFailure, "HTTP probe failed with statuscode: 500"},
+		"3.3.7 304": {"HTTP/1.1 304 X\r\n\r\n", spec.OutcomeWarning, "Probe terminated redirects, Response body: "},
+		"3.3.7 another host": {
+			"HTTP/1.1 302 X\r\nLocation: http://elsewhere.test/\r\nContent-Length: 2\r\n\r\ngo",
+			spec.OutcomeWarning, "Probe terminated redirects, Response body: go",
+		},
+		"3.3.9 a body over the read limit": {
+			"HTTP/1.1 200 OK\r\n\r\n" + strings.Repeat("x", 2*MaxOutput), spec.OutcomeSuccess, strings.Repeat("x", MaxOutput),
+		},
+		"3.3.8 nothing":           {"", spec.OutcomeFailure, "EOF"},
+		"3.3.8 no HTTP":           {"220 ready\r\n\r\n", spec.OutcomeFailure, "malformed HTTP"},
+		"3.3.10 a truncated body": {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi", spec.OutcomeFailure, "reading the body"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, tc.result) })
@@ -152,17 +168,24 @@ func TestSentRequestMatchesKubelet(t *testing.T) {
 		change func(*spec.HTTPAction)
 		want   string
 	}{
-		"3.3.2 default headers": {nil, "GET / HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\nUser-Agent: kube-probe/1.37\r\nAccept: */*\r\nConnection: close\r\n\r\n"},
+		"3.3.2 default headers": {
+			nil, "GET / HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\nUser-Agent: kube-probe/1.37\r\nAccept: */*\r\nConnection: close\r\n\r\n",
+		},
 		"3.3.2 custom headers": {
 			func(a *spec.HTTPAction) {
-				a.Headers = []spec.Header{{Name: "host", Value: "web"}, {Name: "Host", Value: "not this"}, {Name: "x-a", Value: "1"}, {Name: "x-a", Value: "2"}, {Name: "User-Agent", Value: ""}, {Name: "Accept", Value: ""}}
+				a.Headers = []spec.Header{
+					{Name: "host", Value: "web"}, {Name: "Host", Value: "not this"}, {Name: "x-a", Value: "1"}, {Name: "x-a", Value: "2"},
+					{Name: "User-Agent", Value: ""}, {Name: "Accept", Value: ""},
+				}
 			},
 			"GET / HTTP/1.1\r\nHost: web\r\nX-A: 1\r\nX-A: 2\r\nConnection: close\r\n\r\n",
 		},
-		"3.3.1 path with a query":                    {func(a *spec.HTTPAction) { a.Path = "/a?x=1" }, "GET /a?x=1 HTTP/1.1\r\n"},
-		"3.3.1 path without a slash":                 {func(a *spec.HTTPAction) { a.Path = "healthz" }, "GET /healthz HTTP/1.1\r\n"},
-		"3.3.1 an absolute URL keeps path and query": {func(a *spec.HTTPAction) { a.Path = "http://other/a?b=c" }, "GET /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\n"},
-		"3.3.1 a path that is not a valid URL":       {func(a *spec.HTTPAction) { a.Path = "/%zz" }, "GET /%25zz HTTP/1.1\r\n"},
+		"3.3.1 path with a query":    {func(a *spec.HTTPAction) { a.Path = "/a?x=1" }, "GET /a?x=1 HTTP/1.1\r\n"},
+		"3.3.1 path without a slash": {func(a *spec.HTTPAction) { a.Path = "healthz" }, "GET /healthz HTTP/1.1\r\n"},
+		"3.3.1 an absolute URL keeps path and query": {
+			func(a *spec.HTTPAction) { a.Path = "http://other/a?b=c" }, "GET /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:PORT\r\n",
+		},
+		"3.3.1 a path that is not a valid URL": {func(a *spec.HTTPAction) { a.Path = "/%zz" }, "GET /%25zz HTTP/1.1\r\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			requests := make(chan string, 1)
@@ -265,7 +288,9 @@ func TestTCPProbeSucceedsIfConnectionOpens(t *testing.T) {
 	}
 	tcp := func() Result {
 		p := &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Name: "db"}}}, Timeout: enough}
-		return New(nil).Attempt(t.Context(), &Request{Probe: p, Address: "127.0.0.1", Ports: []spec.Port{{Name: "db", Number: int32(l.Addr().(*net.TCPAddr).Port)}}})
+		return New(nil).Attempt(t.Context(), &Request{
+			Probe: p, Address: "127.0.0.1", Ports: []spec.Port{{Name: "db", Number: int32(l.Addr().(*net.TCPAddr).Port)}},
+		})
 	}
 	if got := tcp(); got.Outcome != spec.OutcomeSuccess {
 		t.Errorf("3.4.1: %v %q, want success", got.Outcome, got.Output)

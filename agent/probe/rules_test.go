@@ -67,7 +67,9 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	}
 	defer l.Close()
 	port := int32(l.Addr().(*net.TCPAddr).Port)
-	tcp := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
+	tcp := &Request{
+		Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}},
+	}
 	for name, tc := range map[string]struct {
 		question *Request
 		exact    bool

@@ -61,14 +61,19 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
 		p := New(Config{
-			Attempt: b.attempt, Begin: b.begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
+			Attempt: b.attempt, Begin: b.begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {},
+			Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Result:  func(id spec.ProbeID, a spec.Attempt) { attempts[id.PodUID] = append(attempts[id.PodUID], a) },
 			Metrics: r, Log: slog.New(slog.DiscardHandler),
 		})
 		for _, address := range []string{"over", "under way", "at once", "errored", "never", "another"} {
 			p.Set(Row{
-				ID: spec.ProbeID{PodUID: address, Container: "main", Kind: spec.Readiness}, Address: address, Instance: "i", Running: true, Started: true,
-				Probe: &spec.Probe{Period: 10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3, Handler: spec.Handler{TCP: &spec.TCPAction{}}},
+				ID:      spec.ProbeID{PodUID: address, Container: "main", Kind: spec.Readiness},
+				Address: address, Instance: "i", Running: true, Started: true,
+				Probe: &spec.Probe{
+					Period: 10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3,
+					Handler: spec.Handler{TCP: &spec.TCPAction{}},
+				},
 			})
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 95*time.Second)
@@ -89,7 +94,8 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 		}
 	}
 	// Only errored and unsupported attempts fall back to Attempt. An attempt that ends after shutdown is not reported.
-	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) || len(b.asked) != 2 || len(attempts["never"]) != 0 {
+	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) ||
+		len(b.asked) != 2 || len(attempts["never"]) != 0 {
 		t.Errorf("attempted %v, never attempted %v", b.asked, attempts["never"])
 	}
 	if ended != 96*time.Second {
@@ -117,7 +123,8 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{
-			Begin: begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {}, Result: func(spec.ProbeID, spec.Attempt) {},
+			Begin: begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {},
+			Removed: func(spec.ObjectName, spec.ProbeID) {}, Result: func(spec.ProbeID, spec.Attempt) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -125,7 +132,9 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 		go func() { _ = p.Run(ctx) }()
 		row := Row{
 			ID: spec.ProbeID{PodUID: "a", Container: "main", Kind: spec.Readiness}, Address: "1", Instance: "i", Running: true, Started: true,
-			Probe: &spec.Probe{Period: 10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3, Handler: spec.Handler{TCP: &spec.TCPAction{}}},
+			Probe: &spec.Probe{
+				Period: 10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3, Handler: spec.Handler{TCP: &spec.TCPAction{}},
+			},
 		}
 		for _, change := range []func(){
 			func() {}, func() { row.Address = "2" }, func() { row.Instance = "j" }, func() { row.Ports = []spec.Port{{Name: "a", Number: 1}} },
@@ -135,7 +144,8 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 			p.Set(row)
 			time.Sleep(time.Minute)
 			mu.Lock()
-			if q := asked[len(asked)-1]; q.Address != row.Address || q.Instance != row.Instance || len(q.Ports) != len(row.Ports) || q.Probe != row.Probe {
+			if q := asked[len(asked)-1]; q.Address != row.Address || q.Instance != row.Instance ||
+				len(q.Ports) != len(row.Ports) || q.Probe != row.Probe {
 				t.Errorf("requested %+v, want %+v", q, row)
 			}
 			mu.Unlock()

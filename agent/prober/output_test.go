@@ -16,7 +16,8 @@ import (
 // Protobuf rejects invalid UTF-8, so such output would break every session.
 func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{
-		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é", "only binary data": strings.Repeat("\xffa", maxOutput),
+		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é",
+		"only binary data": strings.Repeat("\xffa", maxOutput),
 	} {
 		t.Run(name, func(t *testing.T) {
 			attempt := func(context.Context, *probe.Request) probe.Result {

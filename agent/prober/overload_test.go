@@ -35,7 +35,8 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	for _, late := range slices.Concat(slices.Repeat([]int{0}, 20), slices.Repeat([]int{2}, 30), slices.Repeat([]int{0}, 30)) {
 		unread = append(unread, second(late, 1001*time.Millisecond, 10*time.Second)...)
 	}
-	if len(unread) != 2 || !unread[0].Overloaded || unread[0].Late < 3 || unread[0].Started < 900 || unread[0].Max != 1001*time.Millisecond || unread[1].Overloaded {
+	if len(unread) != 2 || !unread[0].Overloaded || unread[0].Late < 3 || unread[0].Started < 900 ||
+		unread[0].Max != 1001*time.Millisecond || unread[1].Overloaded {
 		t.Errorf("told %+v", unread)
 	}
 	for name, c := range map[string]struct {
@@ -85,13 +86,16 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 				defer mu.Unlock()
 				asked[id.PodUID]++
 			},
-			Overload: func(l spec.ProbeLateness) { unread = append(unread, l) }, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
+			Overload: func(l spec.ProbeLateness) { unread = append(unread, l) }, StateChanged: func(spec.ProbeState) {},
+			Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		for i := range rows {
 			p.Set(Row{
 				ID: spec.ProbeID{PodUID: strings.Repeat("x", i), Container: "main", Kind: spec.Liveness}, Instance: "i", Running: true, Started: true,
-				Probe: &spec.Probe{Period: time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 1, Handler: spec.Handler{TCP: &spec.TCPAction{}}},
+				Probe: &spec.Probe{
+					Period: time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 1, Handler: spec.Handler{TCP: &spec.TCPAction{}},
+				},
 			})
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

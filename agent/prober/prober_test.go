@@ -39,7 +39,9 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 func (r *recorder) Lag(time.Duration) {}
 
 // probing runs a prober for d in a synctest bubble. set adds the rows.
-func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder)) *recorder {
+func probing(
+	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder),
+) *recorder {
 	t.Helper()
 	r := &recorder{starts: map[spec.ProbeID][]time.Duration{}}
 	synctest.Test(t, func(t *testing.T) {
@@ -296,7 +298,8 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 	if n != 4 {
 		t.Errorf("%d attempts, want 3 in the first run and 1 in the second", n)
 	}
-	if len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[0].Verdict != spec.ResultUnknown || r.reports[1].Outcome != spec.OutcomeSuccess {
+	if len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[0].Verdict != spec.ResultUnknown ||
+		r.reports[1].Outcome != spec.OutcomeSuccess {
 		t.Errorf("reports %+v, want the errored run and the recovery", r.reports)
 	}
 	if last := r.states[len(r.states)-1]; last.ErroredReason != "" || last.Verdict != spec.ResultSuccess {
@@ -315,7 +318,8 @@ func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 		r.Trigger(row.ID)
 	})
 	starts := r.starts[row.ID]
-	if len(starts) != 3 || starts[1] < 4*time.Second || starts[1] > 4*time.Second+MaxSlot || starts[2] < 14*time.Second || starts[2] > 15*time.Second+2*MaxSlot {
+	if len(starts) != 3 || starts[1] < 4*time.Second || starts[1] > 4*time.Second+MaxSlot ||
+		starts[2] < 14*time.Second || starts[2] > 15*time.Second+2*MaxSlot {
 		t.Errorf("attempts at %v, want 0, 4 s, and a period and at most a tenth later", starts)
 	}
 }

@@ -40,7 +40,8 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
-	if n != maxAttempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[1].Outcome != spec.OutcomeSuccess {
+	if n != maxAttempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored ||
+		r.reports[1].Outcome != spec.OutcomeSuccess {
 		t.Errorf("%d attempts, reports %+v; want an errored run and the recovery", n, r.reports)
 	}
 }
@@ -58,7 +59,8 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 		n++
 		return probe.Result{Outcome: o, CPU: -1}
 	}, func(r *recorder) { r.Set(livenessRow("p", 10*time.Second)) })
-	if want := (map[spec.Result]int{spec.ResultFailure: 1, spec.ResultSuccess: 2}); len(r.runs) != 2 || r.runs[spec.ResultFailure] != 1 || r.runs[spec.ResultSuccess] != 2 {
+	if want := (map[spec.Result]int{spec.ResultFailure: 1, spec.ResultSuccess: 2}); len(r.runs) != 2 ||
+		r.runs[spec.ResultFailure] != 1 || r.runs[spec.ResultSuccess] != 2 {
 		t.Errorf("runs %v, want %v", r.runs, want)
 	}
 	if last := r.states[len(r.states)-1]; last.Verdict != spec.ResultSuccess || last.ErroredReason != "" {

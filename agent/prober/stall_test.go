@@ -13,7 +13,10 @@ import (
 )
 
 // runStalled runs a prober for d in a synctest bubble, with stalls simulated by late. It returns the reports and their times.
-func runStalled(t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result, late func(began time.Time) time.Duration) (reports []Report, at []time.Duration) {
+func runStalled(
+	t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result,
+	late func(began time.Time) time.Duration,
+) (reports []Report, at []time.Duration) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -53,7 +56,8 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 			}
 			// Subtract one period, because a container can hang that long before its first failed attempt.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || doubts == 0 {
-				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v", c.period, c.threshold, at[i], doubts, most)
+				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v",
+					c.period, c.threshold, at[i], doubts, most)
 			}
 			break
 		}

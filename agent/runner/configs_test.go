@@ -110,7 +110,9 @@ func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 		"env with a missing key": {func(c *spec.Container) {
 			c.Env = []spec.EnvVar{{Name: "X", Key: &spec.KeyRef{Kind: "ConfigMap", Name: "cfg", Key: "k"}}}
 		}, "env X: couldn't find key k in ConfigMap default/cfg"},
-		"envFrom with a missing object": {func(c *spec.Container) { c.EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "late"}} }, `configmap "late" not found`},
+		"envFrom with a missing object": {
+			func(c *spec.Container) { c.EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "late"}} }, `configmap "late" not found`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := pod("u1")
@@ -124,7 +126,8 @@ func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 					t.Fatalf("waiting state %+v, want %q", w, c.want)
 				}
 				b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{
-					configKey("Secret", "late"): values("k", "v"), configKey("ConfigMap", "late"): values("k", "v"), configKey("ConfigMap", "cfg"): values("k", "v"),
+					configKey("Secret", "late"): values("k", "v"), configKey("ConfigMap", "late"): values("k", "v"),
+					configKey("ConfigMap", "cfg"): values("k", "v"),
 				}})
 				b.settle(30 * time.Second)
 				if len(b.running()) != 1 {
@@ -158,10 +161,18 @@ func withFiles() *spec.Pod {
 	p.Labels = map[string]string{"app": "web"}
 	mode := int32(0o400)
 	p.Spec.Volumes = []spec.Volume{{Name: "v", Files: &spec.Files{Kind: spec.FilesProjected, Sources: []spec.FileSource{
-		{Kind: spec.FilesConfigMap, Name: "cfg", Items: []spec.FileItem{{Key: "mode", Path: "conf/mode"}, {Key: "a.conf", Path: "a", Mode: &mode}}},
+		{
+			Kind: spec.FilesConfigMap, Name: "cfg", Items: []spec.FileItem{
+				{Key: "mode", Path: "conf/mode"}, {Key: "a.conf", Path: "a", Mode: &mode},
+			},
+		},
 		{Kind: spec.FilesSecret, Name: "db"},
 		{Kind: spec.FilesSecret, Name: "none", Optional: true},
-		{Kind: spec.FilesDownwardAPI, Items: []spec.FileItem{{Path: "labels", FieldPath: "metadata.labels"}, {Path: "name", FieldPath: "metadata.name"}}},
+		{
+			Kind: spec.FilesDownwardAPI, Items: []spec.FileItem{
+				{Path: "labels", FieldPath: "metadata.labels"}, {Path: "name", FieldPath: "metadata.name"},
+			},
+		},
 	}}}}
 	p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/etc/v"}}
 	return p
@@ -188,7 +199,9 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if n := b.calls("WriteFiles"); n != writes {
 			t.Errorf("%d extra writes without a change", n-writes)
 		}
-		b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{configKey("ConfigMap", "cfg"): values("mode", "slow", "a.conf", "")}})
+		b.r.Configure(runner.Configs{
+			Values: map[spec.ConfigKey]map[string][]byte{configKey("ConfigMap", "cfg"): values("mode", "slow", "a.conf", "")},
+		})
 		p = p.Clone()
 		p.Labels["tier"] = "2"
 		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(p, 5)}})

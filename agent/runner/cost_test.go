@@ -28,12 +28,18 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		ask := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}, Period: time.Second}
 		p := pod("a")
 		p.Spec.Containers = []spec.Container{
-			{Name: "dear", Command: []string{"serve"}, Liveness: ask, Readiness: ask, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}}},
+			{
+				Name: "dear", Command: []string{"serve"}, Liveness: ask, Readiness: ask,
+				Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}},
+			},
 			{Name: "cheap", Command: []string{"serve"}, Liveness: ask, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 1000}}},
 			{Name: "free", Command: []string{"serve"}, Liveness: ask},
 		}
 		p.Spec.InitContainers = []spec.Container{
-			{Name: "side", Command: []string{"serve"}, RestartPolicy: spec.RestartAlways, Liveness: ask, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}}},
+			{
+				Name: "side", Command: []string{"serve"}, RestartPolicy: spec.RestartAlways, Liveness: ask,
+				Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}},
+			},
 		}
 		b.fullSync(1, fast(p, 1))
 		seconds := func(n int) {
@@ -50,7 +56,8 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		}
 		seconds(10 * 60)
 		got := b.costEvents()
-		if len(got) != 1 || !strings.HasPrefix(got[0], "pod-a spec.containers{dear} Warning ProbesExpensive Probes take ") || !strings.Contains(got[0], "liveness probe took") {
+		if len(got) != 1 || !strings.HasPrefix(got[0], "pod-a spec.containers{dear} Warning ProbesExpensive Probes take ") ||
+			!strings.Contains(got[0], "liveness probe took") {
 			t.Fatalf("events %v, want one about the expensive liveness probe", got)
 		}
 		seconds(51 * 60)

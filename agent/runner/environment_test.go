@@ -42,7 +42,8 @@ func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.Cont
 			}
 		}
 		if s := b.mustStatus(p.UID, 5); refused != "" && (s.Status.Containers[0].State.Waiting == nil ||
-			s.Status.Containers[0].State.Waiting.Reason != "CreateContainerConfigError" || !strings.Contains(refused, s.Status.Containers[0].State.Waiting.Message)) {
+			s.Status.Containers[0].State.Waiting.Reason != "CreateContainerConfigError" ||
+			!strings.Contains(refused, s.Status.Containers[0].State.Waiting.Message)) {
 			t.Errorf("refused with %q, but the status is %+v", refused, s.Status.Containers[0].State)
 		}
 	})
@@ -56,10 +57,13 @@ func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
 	c := &p.Spec.Containers[0]
 	c.Command, c.Args = []string{"/bin/$(NAME)", "$$(NAME)", "$(NONE)", "$(open", "a$"}, []string{"$(POD_IP):$(PORT)"}
 	c.Env = []spec.EnvVar{
-		{Name: "NAME", Value: "serve"}, {Name: "PORT", Value: "80"}, {Name: "URL", Value: "http://$(NAME):$(PORT)/$(LATER)"}, {Name: "LATER", Value: "x"},
+		{Name: "NAME", Value: "serve"}, {Name: "PORT", Value: "80"},
+		{Name: "URL", Value: "http://$(NAME):$(PORT)/$(LATER)"}, {Name: "LATER", Value: "x"},
 		{Name: "PORT", Value: "8080"}, {Name: "POD_IP", FieldPath: "status.podIP"}, {Name: "HOST_IP", FieldPath: "status.hostIP"},
 		{Name: "N", FieldPath: "metadata.name"}, {Name: "NS", FieldPath: "metadata.namespace"}, {Name: "U", FieldPath: "metadata.uid"},
-		{Name: "NODE", FieldPath: "spec.nodeName"}, {Name: "L", FieldPath: "metadata.labels['app']"}, {Name: "A", FieldPath: "metadata.annotations['a/b']"},
+		{Name: "NODE", FieldPath: "spec.nodeName"}, {Name: "L", FieldPath: "metadata.labels['app']"}, {
+			Name: "A", FieldPath: "metadata.annotations['a/b']",
+		},
 		{Name: "HOME", Value: "/root"}, {Name: "RAW", Value: "$(N)$$x"},
 	}
 	cfg, refused := configOf(t, p, nil)
@@ -68,7 +72,8 @@ func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
 	}
 	want := []string{"HOSTNAME=pod-u1", "PATH=/bin", "HOME=/root", "TMPDIR=/pods/u1-5/tmp",
 		"MUSTER_POD_DIR=/pods/u1-5", "MUSTER_EPOCH=5", "MUSTER_POD_UID=u1",
-		"NAME=serve", "PORT=8080", "URL=http://serve:80/$(LATER)", "LATER=x", "POD_IP=127.77.1.1", "HOST_IP=127.0.0.1", "N=pod-u1", "NS=default", "U=u1",
+		"NAME=serve", "PORT=8080", "URL=http://serve:80/$(LATER)", "LATER=x", "POD_IP=127.77.1.1",
+		"HOST_IP=127.0.0.1", "N=pod-u1", "NS=default", "U=u1",
 		"NODE=n1", "L=shop", "A=c", "RAW=pod-u1$x"}
 	if !slices.Equal(cfg.Env, want) {
 		t.Errorf("environment\n%q, want\n%q", cfg.Env, want)
@@ -109,11 +114,13 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		set  func(*fixture)
 		want string
 	}{
-		"no command":         {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
-		"reserved variable":  {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil, "env MUSTER_POD_UID: muster sets it"},
-		"unknown field":      {env(spec.EnvVar{Name: "X", FieldPath: "spec.secret"}), nil, `env X: fieldPath "spec.secret"`},
-		"zero byte":          {env(spec.EnvVar{Name: "X", Value: "a\x00b"}), nil, "env X: has a zero byte"},
-		"undeclared volume":  {func(p *spec.Pod) { p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/x"}} }, nil, `volume "v" is not declared`},
+		"no command":        {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
+		"reserved variable": {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil, "env MUSTER_POD_UID: muster sets it"},
+		"unknown field":     {env(spec.EnvVar{Name: "X", FieldPath: "spec.secret"}), nil, `env X: fieldPath "spec.secret"`},
+		"zero byte":         {env(spec.EnvVar{Name: "X", Value: "a\x00b"}), nil, "env X: has a zero byte"},
+		"undeclared volume": {
+			func(p *spec.Pod) { p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/x"}} }, nil, `volume "v" is not declared`,
+		},
 		"no directory":       {volume(dir+"/none", "Directory", dir+"/none"), privileged, "no such file"},
 		"file for directory": {volume(file, "Directory", file), privileged, "is not a directory"},
 		"directory for file": {volume(dir, "File", dir), privileged, "is not a file"},
@@ -136,7 +143,9 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		"dots":        {volume(dir+"/../x", "", dir+"/../x"), privileged, "must be an absolute path"},
 		"escaping symlink": {volume(outside, "", outside), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"path escapes from parent"},
-		"sibling with the same prefix": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
+		"sibling with the same prefix": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) {
+			b.cfg.HostPathAllow = []string{dir + "/allowed"}
+		},
 			"not below --host-path-allow"},
 		"read-only without namespaces": {func(p *spec.Pod) {
 			volume(dir, "", dir)(p)
@@ -156,13 +165,18 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 func TestHostPathIsCreatedAccordingToItsType(t *testing.T) {
 	dir := t.TempDir()
 	p := pod("u1")
-	p.Spec.Volumes = []spec.Volume{{Name: "d", HostPath: dir + "/a/b", HostPathType: "DirectoryOrCreate"}, {Name: "f", HostPath: dir + "/file", HostPathType: "FileOrCreate"}}
+	p.Spec.Volumes = []spec.Volume{
+		{Name: "d", HostPath: dir + "/a/b", HostPathType: "DirectoryOrCreate"}, {
+			Name: "f", HostPath: dir + "/file", HostPathType: "FileOrCreate",
+		},
+	}
 	p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "d", Path: dir + "/a/b/", ReadOnly: true}, {Volume: "f", Path: dir + "/file"}}
 	cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.HostPathAllow = []string{dir} })
 	if refused != "" {
 		t.Fatal(refused)
 	}
-	if want := []container.Mount{{Source: dir + "/a/b", Within: dir, Target: dir + "/a/b", ReadOnly: true}, {Source: dir + "/file", Within: dir, Target: dir + "/file"}}; !slices.Equal(cfg.Mounts, want) {
+	if want := []container.Mount{{Source: dir + "/a/b", Within: dir, Target: dir + "/a/b", ReadOnly: true},
+		{Source: dir + "/file", Within: dir, Target: dir + "/file"}}; !slices.Equal(cfg.Mounts, want) {
 		t.Errorf("mounts %+v, want %+v", cfg.Mounts, want)
 	}
 	if info, err := os.Stat(dir + "/a/b"); err != nil || !info.IsDir() {

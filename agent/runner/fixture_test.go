@@ -215,9 +215,12 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 }
 
 func newFixture(t *testing.T) *fixture {
-	b := &fixture{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
+	b := &fixture{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true,
+		rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.ProbeUsage{}, log: &lockedBuffer{}}
-	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"}
+	b.cfg = runner.Config{
+		StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full",
+	}
 	return b
 }
 
@@ -225,7 +228,10 @@ func newFixture(t *testing.T) *fixture {
 func (b *fixture) start() {
 	b.t.Helper()
 	b.reports = runner.NewReports()
-	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage, HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	deps := runner.Deps{
+		Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
+		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
+	}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish
 	}

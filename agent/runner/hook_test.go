@@ -110,19 +110,22 @@ func TestPreStopHookCountsAgainstGracePeriod(t *testing.T) {
 		failed bool
 	}{
 		"sleep hook": {hook: sleepHook(10 * time.Second), gone: 30 * time.Second},
-		"hook uses the whole grace period": {hook: execHook("drain"), gone: 32 * time.Second, exec: func(ctx context.Context, cmd container.ExecConfig) (container.ExecResult, error) {
-			if cmd.Timeout <= 0 || cmd.Timeout > 30*time.Second {
-				return container.ExecResult{}, fmt.Errorf("a timeout of %v", cmd.Timeout)
-			}
-			<-ctx.Done()
-			return container.ExecResult{}, fmt.Errorf("drain: %w", container.ErrTimeout)
-		}},
-		"hook fails": {hook: execHook("drain"), gone: 30 * time.Second, failed: true, exec: func(context.Context, container.ExecConfig) (container.ExecResult, error) {
-			return container.ExecResult{}, errors.New("no such file")
-		}},
-		"non-zero exit code": {hook: execHook("drain"), gone: 30 * time.Second, failed: true, exec: func(context.Context, container.ExecConfig) (container.ExecResult, error) {
-			return container.ExecResult{ExitCode: 1}, nil
-		}},
+		"hook uses the whole grace period": {hook: execHook("drain"), gone: 32 * time.Second,
+			exec: func(ctx context.Context, cmd container.ExecConfig) (container.ExecResult, error) {
+				if cmd.Timeout <= 0 || cmd.Timeout > 30*time.Second {
+					return container.ExecResult{}, fmt.Errorf("a timeout of %v", cmd.Timeout)
+				}
+				<-ctx.Done()
+				return container.ExecResult{}, fmt.Errorf("drain: %w", container.ErrTimeout)
+			}},
+		"hook fails": {hook: execHook("drain"), gone: 30 * time.Second, failed: true,
+			exec: func(context.Context, container.ExecConfig) (container.ExecResult, error) {
+				return container.ExecResult{}, errors.New("no such file")
+			}},
+		"non-zero exit code": {hook: execHook("drain"), gone: 30 * time.Second, failed: true,
+			exec: func(context.Context, container.ExecConfig) (container.ExecResult, error) {
+				return container.ExecResult{ExitCode: 1}, nil
+			}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, b *fixture) {

@@ -15,7 +15,8 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 		},
 		Liveness: &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"get", "$(PORT)", "$(IP)"}}}},
 	}
-	env, missing := LocalEnvironment(sc, []string{"HOME=/root", "TERM=dumb"}, func(path string) (string, bool) { return "127.0.0.1", path == "status.podIP" })
+	env, missing := LocalEnvironment(sc, []string{"HOME=/root", "TERM=dumb"},
+		func(path string) (string, bool) { return "127.0.0.1", path == "status.podIP" })
 	if want := []string{"HOME=/data", "TERM=dumb", "PORT=80", "IP=127.0.0.1", "URL=http://127.0.0.1:80$(NOPE)"}; !slices.Equal(env, want) {
 		t.Errorf("%q, want %q", env, want)
 	}

@@ -48,8 +48,12 @@ func startNode(t *testing.T, dir string) *node {
 		t.Fatal(err)
 	}
 	n := &node{events: event.New("agent", "n1")}
-	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1", Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
-		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses, Prober: &fixture{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log})
+	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1",
+		Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
+		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{
+		Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses,
+		Prober: &fixture{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +115,11 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 	c := &p.Spec.Containers[0]
 	c.Mounts = []spec.Mount{{Volume: "v", Path: out}}
 	c.Env = []spec.EnvVar{{Name: "OUT", Value: out}, {Name: "IP", FieldPath: "status.podIP"}}
-	c.Command = []string{"/bin/sh", "-c", `env >>"$OUT/env"; cat "$MUSTER_POD_DIR/epoch" >>"$OUT/epoch"; trap 'exit 0' TERM; while [ ! -e "$OUT/crash" ]; do sleep 0.02; done; rm "$OUT/crash"; exit 3`}
+	c.Command = []string{
+		"/bin/sh", "-c",
+		`env >>"$OUT/env"; cat "$MUSTER_POD_DIR/epoch" >>"$OUT/epoch"; trap 'exit 0' TERM; while [ ! -e "$OUT/crash" ]; do ` +
+			`sleep 0.02; done; rm "$OUT/crash"; exit 3`,
+	}
 	set := runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assignment{fast(p, 42)}}
 
 	begin := time.Now()
@@ -148,7 +156,9 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"MUSTER_EPOCH=42\n", "IP=127.77.9.1\n", "MUSTER_POD_UID=" + p.UID + "\n", "PATH=" + os.Getenv("PATH") + "\n"} {
+	for _, want := range []string{
+		"MUSTER_EPOCH=42\n", "IP=127.77.9.1\n", "MUSTER_POD_UID=" + p.UID + "\n", "PATH=" + os.Getenv("PATH") + "\n",
+	} {
 		if !strings.Contains(string(env), want) {
 			t.Errorf("no %q in the environment:\n%s", want, env)
 		}
@@ -183,13 +193,20 @@ func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
 	p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: out, HostPathType: "DirectoryOrCreate"}}
 	// serve returns a command that logs its start and its exit on SIGTERM.
 	serve := func(name string) []string {
-		return []string{"/bin/sh", "-c", fmt.Sprintf(`echo %[1]s up >>%[2]s; trap 'echo %[1]s down >>%[2]s; exit 0' TERM; while :; do sleep 0.02; done`, name, log)}
+		return []string{
+			"/bin/sh", "-c",
+			fmt.Sprintf(`echo %[1]s up >>%[2]s; trap 'echo %[1]s down >>%[2]s; exit 0' TERM; while :; do sleep 0.02; done`, name, log),
+		}
 	}
 	p.Spec.TerminationGrace = 10 * time.Second
 	p.Spec.InitContainers = []spec.Container{
 		{Name: "first", Command: []string{"/bin/sh", "-c", "sleep 0.1; echo first >>" + log}},
 		{Name: "side", Command: serve("side"), RestartPolicy: spec.RestartAlways},
-		{Name: "second", Command: []string{"/bin/sh", "-c", fmt.Sprintf("until grep -q side %[1]s; do sleep 0.02; done; echo second >>%[1]s", log)}},
+		{
+			Name: "second", Command: []string{
+				"/bin/sh", "-c", fmt.Sprintf("until grep -q side %[1]s; do sleep 0.02; done; echo second >>%[1]s", log),
+			},
+		},
 	}
 	p.Spec.Containers[0].Command = serve("web")
 	for _, c := range p.Spec.AllContainers() {
@@ -200,7 +217,8 @@ func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
 		text, _ := os.ReadFile(log)
 		return ok && s.Status.Ready() && strings.Contains(string(text), "web up")
 	})
-	if all := s.Status.InitContainers; len(all) != 3 || !all[0].Ready || !all[1].Ready || all[1].State.Running == nil || all[2].State.Terminated == nil {
+	if all := s.Status.InitContainers; len(all) != 3 || !all[0].Ready || !all[1].Ready ||
+		all[1].State.Running == nil || all[2].State.Terminated == nil {
 		t.Errorf("init containers %+v", all)
 	}
 	n.Assign(runner.Assignments{Session: 1, Full: true})

@@ -164,7 +164,8 @@ func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
 			b.wantAfter(2*time.Second, "ErrImagePull", "repo@pulled")
 		}
 		b.wantEvent(`BackOff Back-off pulling image "down:1"`)
-		if err := b.r.Logs(t.Context(), "a", "c0", false, container.LogOptions{}, io.Discard); !strings.Contains(fmt.Sprint(err), "connection refused") {
+		if err := b.r.Logs(t.Context(), "a", "c0", false, container.LogOptions{},
+			io.Discard); !strings.Contains(fmt.Sprint(err), "connection refused") {
 			t.Errorf("logs: %v, want the pull's error", err)
 		}
 		s.local.Store("down:1", true)

@@ -523,7 +523,9 @@ func TestLatestStatusIsResentUntilAcknowledged(t *testing.T) {
 func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
-		p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "$(FILE)", "$(POD)", "$$x"}}}}
+		p.Spec.Containers[0].Liveness = &spec.Probe{
+			Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "$(FILE)", "$(POD)", "$$x"}}},
+		}
 		p.Spec.Containers[0].Env = []spec.EnvVar{{Name: "FILE", Value: "/x"}, {Name: "POD", FieldPath: "metadata.name"}}
 		b.fullSync(1, fast(p, 1))
 		b.settle(time.Second)
@@ -537,7 +539,8 @@ func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 		if next := b.rows[id]; next.Instance == row.Instance || !next.Running || b.calls("StopContainer "+string(row.Instance)+" 30s") != 1 {
 			t.Errorf("row %+v, calls %v", next, b.fake.Calls())
 		}
-		if !b.hasEvent("pod-a spec.containers{web} Normal Killing Container web failed liveness probe, will be restarted") || !b.hasEvent("Warning Unhealthy Liveness probe failed: no") {
+		if !b.hasEvent("pod-a spec.containers{web} Normal Killing Container web failed liveness probe, will be restarted") ||
+			!b.hasEvent("Warning Unhealthy Liveness probe failed: no") {
 			t.Errorf("events %v", b.events)
 		}
 		a := fast(p, 1)
@@ -596,7 +599,9 @@ func TestFinishedPodDoesNotRerunAfterStateLoss(t *testing.T) {
 
 func TestBadAssignmentsAreRefused(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
-		for _, a := range []runner.Assignment{fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1)} {
+		for _, a := range []runner.Assignment{
+			fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1),
+		} {
 			b.fullSync(1, a)
 		}
 		crowd := pod("a")
@@ -649,10 +654,12 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 		if err := b.r.Logs(t.Context(), "a", "x", false, container.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("logs of an unknown container: %v", err)
 		}
-		if _, err := b.r.Exec(t.Context(), "a", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard, Argv: []string{"true"}}); err != nil {
+		if _, err := b.r.Exec(t.Context(), "a", "web",
+			container.Interaction{Stdout: io.Discard, Stderr: io.Discard, Argv: []string{"true"}}); err != nil {
 			t.Errorf("exec: %v", err)
 		}
-		if _, err := b.r.Exec(t.Context(), "b", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, runner.ErrNotFound) {
+		if _, err := b.r.Exec(t.Context(), "b", "web",
+			container.Interaction{Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("exec in an unknown pod: %v", err)
 		}
 	})
@@ -828,7 +835,8 @@ func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 		used.Add(1)
 		b.settle(30 * time.Second)
 		s := b.mustStatus("a", 1)
-		if s.Status.Phase != spec.PhaseFailed || s.Status.Reason != "Evicted" || s.Status.Message != `Usage of EmptyDir volume "small" exceeds the limit "3Mi".` {
+		if s.Status.Phase != spec.PhaseFailed || s.Status.Reason != "Evicted" ||
+			s.Status.Message != `Usage of EmptyDir volume "small" exceeds the limit "3Mi".` {
 			t.Errorf("%+v", s.Status)
 		}
 		if running := b.running(); len(running) != 1 {

@@ -18,7 +18,8 @@ func TestContainerSecurityContextOverridesPod(t *testing.T) {
 	p.Spec.Security = spec.PodSecurity{RunAsNonRoot: true, Seccomp: "RuntimeDefault"}
 	c := &p.Spec.Containers[0]
 	c.Security = spec.ContainerSecurity{
-		RunAsNonRoot: &no, AddCapabilities: []string{"NET_BIND_SERVICE"}, DropCapabilities: []string{"ALL"}, ReadOnlyRootFilesystem: true, AllowPrivilegeEscalation: &no,
+		RunAsNonRoot: &no, AddCapabilities: []string{"NET_BIND_SERVICE"}, DropCapabilities: []string{"ALL"},
+		ReadOnlyRootFilesystem: true, AllowPrivilegeEscalation: &no,
 	}
 	c.Resources = spec.Resources{Limits: spec.ResourceList{MilliCPU: 200, MemoryBytes: 1 << 20}, Requests: spec.ResourceList{MilliCPU: 100}}
 	cfg, refused := configOf(t, p, nil)
@@ -33,7 +34,8 @@ func TestContainerSecurityContextOverridesPod(t *testing.T) {
 		t.Errorf("limits %+v", cfg.Limits)
 	}
 	c.Security = spec.ContainerSecurity{Seccomp: "Unconfined", AllowPrivilegeEscalation: &yes, RunAsNonRoot: &no}
-	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); refused != "" || cfg.SeccompDefault || cfg.NoNewPrivileges {
+	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); refused != "" ||
+		cfg.SeccompDefault || cfg.NoNewPrivileges {
 		t.Errorf("config %+v, %s: has a setting that the container disabled", cfg, refused)
 	}
 }
@@ -77,8 +79,10 @@ func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 		"user of a container": {container: spec.ContainerSecurity{RunAsUser: id(2345)}, want: "runAsUser: user 2345 owns " + admins},
 		"default user":        {runAs: 1234, want: "--run-as: user 1234 owns " + dirs[1]},
 		"group":               {pod: spec.PodSecurity{RunAsGroup: id(5678)}, want: "runAsGroup: group 5678 owns " + dirs[1]},
-		"supplemental group":  {pod: spec.PodSecurity{SupplementalGroups: []int64{1, 5678}}, want: "supplementalGroups: group 5678 owns " + dirs[1]},
-		"fsGroup":             {pod: spec.PodSecurity{FSGroup: id(5678)}, want: "fsGroup: group 5678 owns " + dirs[1]},
+		"supplemental group": {
+			pod: spec.PodSecurity{SupplementalGroups: []int64{1, 5678}}, want: "supplementalGroups: group 5678 owns " + dirs[1],
+		},
+		"fsGroup": {pod: spec.PodSecurity{FSGroup: id(5678)}, want: "fsGroup: group 5678 owns " + dirs[1]},
 	} {
 		for _, allowed := range []bool{false, true} {
 			p := pod("u1")
@@ -100,7 +104,9 @@ func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 	user, group, other := int64(12345), int64(54321), int64(777)
 	p := pod("u1")
-	p.Spec.Security = spec.PodSecurity{RunAsUser: &other, RunAsGroup: &group, RunAsNonRoot: true, SupplementalGroups: []int64{5}, FSGroup: &group}
+	p.Spec.Security = spec.PodSecurity{
+		RunAsUser: &other, RunAsGroup: &group, RunAsNonRoot: true, SupplementalGroups: []int64{5}, FSGroup: &group,
+	}
 	p.Spec.Containers[0].Security.RunAsUser = &user
 	cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 })
 	if os.Geteuid() != 0 {
@@ -117,7 +123,8 @@ func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 		t.Errorf("a user that this machine does not know runs in group %d, want that of --run-as; %s", cfg.GID, refused)
 	}
 	p.Spec.Containers[0].Security.RunAsUser = new(int64)
-	if _, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
+	if _, refused := configOf(t, p,
+		func(b *fixture) { b.cfg.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
 		t.Errorf("user 0 is refused with %q", refused)
 	}
 }

@@ -39,7 +39,8 @@ func TestFollowStreamsAttemptsUntilClientLeaves(t *testing.T) {
 		if len(p) != 2 || p[1].GetFollowed().GetDropped() != 7 || len(p[1].GetFollowed().GetResults()) != 1 {
 			t.Fatalf("then: %v", p)
 		}
-		if a := p[1].GetFollowed().GetResults()[0]; a.GetTime().GetSeconds() != 3 || a.GetContainer() != "c" || a.GetKind() != musterv1.ProbeKind_PROBE_KIND_READINESS {
+		if a := p[1].GetFollowed().GetResults()[0]; a.GetTime().GetSeconds() != 3 || a.GetContainer() != "c" ||
+			a.GetKind() != musterv1.ProbeKind_PROBE_KIND_READINESS {
 			t.Errorf("%v", a)
 		}
 		close(w.unwanted)

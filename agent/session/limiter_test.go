@@ -27,12 +27,15 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 	held := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
 	withSession(t, func(w *world) { w.allReports = []spec.RestartReport{held} }, func(w *world) {
 		l := w.links[0]
-		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 || !got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
+		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 ||
+			!got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
 			t.Fatalf("at the start: %v, want the reports of all pods", got)
 		}
-		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
-			{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
-		}}}})
+		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{
+			RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
+				{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
+			}},
+		}})
 		synctest.Wait()
 		want := spec.RestartPermit{UID: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: time.Minute}
 		if len(w.permits) != 1 || len(w.permits[0]) != 2 || w.permits[0][0] != want || w.permits[0][1].ReleaseAfter != 10*time.Minute {
@@ -40,15 +43,18 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}
 		w.restarts <- []spec.RestartReport{{UID: "u1", Epoch: 3, Version: 5, Allowed: true, Restarted: true, Ago: time.Second, Live: true}}
 		synctest.Wait()
-		if got := w.restartReports(0); len(got) != 2 || got[1].GetRestartedAgo().AsDuration() != time.Second || !got[1].GetLive() || !got[1].GetAllowed() {
+		if got := w.restartReports(0); len(got) != 2 || got[1].GetRestartedAgo().AsDuration() != time.Second ||
+			!got[1].GetLive() || !got[1].GetAllowed() {
 			t.Errorf("then: %v", got)
 		}
 		if w.cutOff != 0 {
 			t.Error("disconnected while the session is open")
 		}
-		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
-			{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)},
-		}}}})
+		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{
+			RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
+				{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)},
+			}},
+		}})
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
 		cutOff, links, told := w.cutOff, len(w.links), len(w.permits)

@@ -37,9 +37,13 @@ func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 		const all = "10.77.0.0/16"
 		l.network(&agentv1.Network{ClusterCidr: all, Full: true, More: true, Nodes: []*agentv1.NetworkNode{member("c", "10.77.3.0/24")}})
 		l.network(&agentv1.Network{ClusterCidr: all, Full: true, Nodes: []*agentv1.NetworkNode{member("b", "10.77.2.0/24")}})
-		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("b", "10.77.4.0/24")}, Removed: []string{"c", "x"}})
+		l.network(&agentv1.Network{
+			ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("b", "10.77.4.0/24")}, Removed: []string{"c", "x"},
+		})
 		// An update in several messages is delivered after the last one.
-		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("d", "10.77.5.0/24")}, More: true})
+		l.network(&agentv1.Network{
+			ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("d", "10.77.5.0/24")}, More: true,
+		})
 		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Removed: []string{"b"}})
 		// The next session starts with an empty network.
 		l.ended <- status.Error(codes.Unavailable, "restart")
@@ -65,8 +69,12 @@ func TestInvalidNetworkUpdateIsRefused(t *testing.T) {
 		"an update before the full sync": {&agentv1.Network{}, "before the full sync"},
 		"invalid pod CIDR":               {&agentv1.Network{Full: true, PodCidr: "x"}, "pod_cidr"},
 		"invalid cluster CIDR":           {&agentv1.Network{Full: true, ClusterCidr: "10.0.0.0"}, "cluster_cidr"},
-		"a node without an address":      {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address"},
-		"a node without a CIDR":          {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}}, "node a: pod_cidr"},
+		"a node without an address": {
+			&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address",
+		},
+		"a node without a CIDR": {
+			&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}}, "node a: pod_cidr",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var p networkParts

@@ -245,7 +245,8 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
 			t: t, answers: map[uint64][]*agentv1.AnswerRequest{}, answered: map[uint64]error{}, unwanted: make(chan struct{}),
-			statuses: make(chan []spec.ReportedStatus), events: make(chan []spec.Event), reopen: make(chan struct{}, 1), moved: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+			statuses: make(chan []spec.ReportedStatus), events: make(chan []spec.Event), reopen: make(chan struct{}, 1),
+			moved: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 			restarts: make(chan []spec.RestartReport),
 		}
 		if prepare != nil {
@@ -264,7 +265,10 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 			},
 			Network: w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
-		}, Deps{Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events), Usage: w.usage, Log: slog.New(slog.DiscardHandler)})
+		}, Deps{
+			Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events),
+			Usage: w.usage, Log: slog.New(slog.DiscardHandler),
+		})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- w.s.Run(ctx) }()
@@ -874,7 +878,9 @@ func TestLargeReportsAreSplitIntoBatches(t *testing.T) {
 	}
 	statuses := make([]spec.ReportedStatus, batchStatuses)
 	for i := range statuses {
-		statuses[i] = spec.ReportedStatus{UID: fmt.Sprint(i), Epoch: 1, Status: spec.PodStatus{Phase: spec.PhaseRunning, Message: strings.Repeat(text, 30)}}
+		statuses[i] = spec.ReportedStatus{
+			UID: fmt.Sprint(i), Epoch: 1, Status: spec.PodStatus{Phase: spec.PhaseRunning, Message: strings.Repeat(text, 30)},
+		}
 	}
 	withSession(t, func(w *world) {
 		w.states = states
@@ -920,7 +926,8 @@ func TestRemovedAssignmentFreesProbeHandles(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), handles: map[spec.ProbeID]uint32{}}
 	set := runner.Assignments{}
 	for i := range int64(3) {
-		if err := o.gather(&set, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
+		if err := o.gather(&set,
+			&agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
 			t.Fatal(err)
 		}
 		if err := o.gather(&set, &agentv1.Assignments{Removed: []*agentv1.HeldKey{{Uid: "u-a", Epoch: i}}}); err != nil {
@@ -965,7 +972,8 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 			Committed: []*agentv1.HeldKey{{Uid: "u1", Epoch: 3}}, NotYours: []*agentv1.HeldKey{{Uid: "u2", Epoch: 4}},
 		}}})
 		synctest.Wait()
-		if !slices.Equal(w.committed, []container.PodRef{{UID: "u1", Epoch: 3}}) || !slices.Equal(w.notYours, []container.PodRef{{UID: "u2", Epoch: 4}}) {
+		if !slices.Equal(w.committed, []container.PodRef{{UID: "u1", Epoch: 3}}) ||
+			!slices.Equal(w.notYours, []container.PodRef{{UID: "u2", Epoch: 4}}) {
 			t.Errorf("committed %v, not yours %v", w.committed, w.notYours)
 		}
 	})
@@ -1040,7 +1048,8 @@ func TestResponsesAreSentInChunks(t *testing.T) {
 		if a := w.answers[3]; len(a) != 1 || !strings.Contains(a[0].GetError().GetMessage(), "not built yet") {
 			t.Errorf("an unknown request: %v", a)
 		}
-		if a := w.answers[4]; len(a) != 1 || len(a[0].GetResults().GetResults()) != 2 || a[0].GetResults().GetResults()[1].GetTime().GetSeconds() != 3 {
+		if a := w.answers[4]; len(a) != 1 || len(a[0].GetResults().GetResults()) != 2 ||
+			a[0].GetResults().GetResults()[1].GetTime().GetSeconds() != 3 {
 			t.Errorf("results: %v", a)
 		}
 		for _, id := range []uint64{5, 6} {
@@ -1080,7 +1089,9 @@ func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 }
 
 func TestRenewalWithMaxResultsStaysSmall(t *testing.T) {
-	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
+	o := &connection{
+		Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31},
+	}
 	for i := range maxRenewalResults {
 		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "a"}, spec.Attempt{
 			Start: time.Unix(int64(i)*100, 0), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess,
@@ -1128,13 +1139,16 @@ func TestExecForwardsInputAndChunksOutput(t *testing.T) {
 		}
 	}, func(w *world) {
 		l := w.link(1)
-		l.send(askExec(1, "u1", &agentv1.ExecAsk{Command: []string{"x"}, Stdin: true, Tty: true, Size: &musterv1.TerminalSize{Columns: 80, Rows: 24}}))
+		l.send(askExec(1, "u1", &agentv1.ExecAsk{
+			Command: []string{"x"}, Stdin: true, Tty: true, Size: &musterv1.TerminalSize{Columns: 80, Rows: 24},
+		}))
 		l.send(askExec(2, "u9", &agentv1.ExecAsk{Command: []string{"x"}}))
 		l.send(askExec(3, "u1", &agentv1.ExecAsk{Command: []string{"broken"}}))
 		synctest.Wait()
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if c := w.commands[1]; len(c) != 4 || len(c[0].GetStdout()) != chunkBytes || len(c[1].GetStdout()) != 1 || string(c[2].GetStderr()) != "err" || c[3].GetExitCode() != 7 {
+		if c := w.commands[1]; len(c) != 4 || len(c[0].GetStdout()) != chunkBytes || len(c[1].GetStdout()) != 1 ||
+			string(c[2].GetStderr()) != "err" || c[3].GetExitCode() != 7 {
 			t.Errorf("got %d messages: %v", len(c), c[max(0, len(c)-2):])
 		}
 		if c := w.commands[2]; len(c) != 1 || c[0].GetError().GetReason() != "NOT_FOUND" {
@@ -1197,7 +1211,8 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 		}, func(w *world) {
 			time.Sleep(2 * renewEvery)
 			l := w.link(1)
-			if got := len(said.GetAll()); ask && (got != 2 || said.GetAll()[0].GetEpoch() != 5 || !said.GetAll()[0].GetLive() || !said.GetAll()[1].GetFinal()) {
+			if got := len(said.GetAll()); ask &&
+				(got != 2 || said.GetAll()[0].GetEpoch() != 5 || !said.GetAll()[0].GetLive() || !said.GetAll()[1].GetFinal()) {
 				t.Errorf("said %v", said)
 			}
 			w.mu.Lock()

@@ -59,7 +59,8 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 	web := pod("web")
 	using := func(micro int64) spec.NodeUsage {
 		return spec.NodeUsage{
-			At: time.Now(), Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: micro, MemoryBytes: 7}, Agent: spec.UnknownUsage, Supervisors: spec.UnknownUsage,
+			At: time.Now(), Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: micro, MemoryBytes: 7},
+			Agent: spec.UnknownUsage, Supervisors: spec.UnknownUsage,
 			Containers: []spec.ContainerUsage{
 				{PodUID: "of a pod that is not assigned", Container: "c", Usage: spec.Usage{MicroCPU: 1, MemoryBytes: 1}},
 				{PodUID: web.UID, Container: "c", Usage: spec.Usage{MicroCPU: micro, MemoryBytes: -1}},
@@ -82,10 +83,12 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 		for _, micro := range []int64{40, 50} {
 			m.measure(using(micro))
 			said := w.usages(l)
-			if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != micro || said[0].GetAgent().MicroCpu != nil || said[0].GetAge().AsDuration() != 0 {
+			if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != micro ||
+				said[0].GetAgent().MicroCpu != nil || said[0].GetAge().AsDuration() != 0 {
 				t.Fatalf("said %v", said)
 			}
-			if u := said[0]; !slices.Equal(u.GetHandle(), []uint32{31}) || !slices.Equal(u.GetMicroCpu(), []uint64{uint64(micro) + 1}) || !slices.Equal(u.GetMemoryBytes(), []uint64{0}) {
+			if u := said[0]; !slices.Equal(u.GetHandle(), []uint32{31}) || !slices.Equal(u.GetMicroCpu(), []uint64{uint64(micro) + 1}) ||
+				!slices.Equal(u.GetMemoryBytes(), []uint64{0}) {
 				t.Errorf("containers: %v", u)
 			}
 		}

@@ -124,7 +124,9 @@ func TestStopDuringStartSendsStopSignal(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for i := range 20 {
-		cfg := supervisor.StartConfig{Name: "main", Instance: strconv.Itoa(i), Argv: []string{"/bin/sleep", "1000"}, WorkingDir: "/", UID: -1, GID: -1}
+		cfg := supervisor.StartConfig{
+			Name: "main", Instance: strconv.Itoa(i), Argv: []string{"/bin/sleep", "1000"}, WorkingDir: "/", UID: -1, GID: -1,
+		}
 		started := make(chan error, 1)
 		go func() {
 			_, err := c.Start(ctx, cfg)

@@ -86,7 +86,8 @@ func TestCPUUsageNeedsTwoMeasurements(t *testing.T) {
 		if !slices.Equal(second.Containers, want) {
 			t.Errorf("containers %+v, want %+v", second.Containers, want)
 		}
-		if second.Machine != (spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 1 << 30}) || second.Agent != (spec.Usage{MicroCPU: 20_000, MemoryBytes: 40 << 20}) ||
+		if second.Machine != (spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 1 << 30}) ||
+			second.Agent != (spec.Usage{MicroCPU: 20_000, MemoryBytes: 40 << 20}) ||
 			second.Supervisors != (spec.Usage{MicroCPU: 0, MemoryBytes: -1}) {
 			t.Errorf("machine %+v, agent %+v, supervisors %+v", second.Machine, second.Agent, second.Supervisors)
 		}

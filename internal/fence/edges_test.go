@@ -16,7 +16,8 @@ func TestExtendNeverShortensTTL(t *testing.T) {
 }
 
 func TestSealWaitsForInheritedExtension(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}, 5, time.Second, time.Second)
+	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+		TTL: ShutdownTTL}, 5, time.Second, time.Second)
 	rec, err := o.Admit(2*time.Second, newHello(2, "i", "b"))
 	if err != nil || rec.TTL != ShutdownTTL || !o.Opened(2*time.Second, rec, 6) {
 		t.Fatalf("%+v %v", rec, err)
@@ -31,8 +32,11 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 
 // The record was written, but the store's response was lost. This coordinator has acknowledged nothing, but its predecessor may have.
 func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
-	o.Observe(101*time.Second, Record{State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 6)
+	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+		TTL: t10}, 5, 100*time.Second, 100*time.Second)
+	o.Observe(101*time.Second, Record{
+		State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10,
+	}, 6)
 	if o.Expired(112*time.Second - 1) {
 		t.Error("expired while the previous coordinator's grant may still be valid")
 	}
@@ -52,7 +56,8 @@ func TestAckNeverExceedsStoredTTL(t *testing.T) {
 }
 
 func TestInheritedLeaseExpiresByStoredTTL(t *testing.T) {
-	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
+	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+		TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	if o.Expired(112*time.Second-1) || !o.Expired(112*time.Second) {
 		t.Error("the wait does not match the stored lease")
 	}
@@ -144,7 +149,8 @@ func TestOnlyAnOpenLeaseIsSealed(t *testing.T) {
 }
 
 func TestQuarantineLastsUntilPodsCanMove(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Sealed, Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10, Remaining: 8 * time.Second, Quarantined: true}, 5, 0, 100*time.Second)
+	o := NewGrantor("run2", t10, Record{State: Sealed, Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+		TTL: t10, Remaining: 8 * time.Second, Quarantined: true}, 5, 0, 100*time.Second)
 	var s Sealer
 	rec, revision := o.Record()
 	s.Observe(100*time.Second, rec, revision)

@@ -73,10 +73,16 @@ func TestGrantorAdmit(t *testing.T) {
 		{"another boot after the lease expires", open, 112 * time.Second, newHello(8, "i", "c"), nil},
 		{"another instance before the lease expires", open, 111 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
 		{"another instance after the lease expires", open, 112 * time.Second, newHello(1, "j", "b"), nil},
-		{"another boot during a shutdown extension", with(func(r *Record) { r.TTL = ShutdownTTL }), 243 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
+		{
+			"another boot during a shutdown extension", with(func(r *Record) { r.TTL = ShutdownTTL }),
+			243 * time.Second, newHello(8, "i", "c"), ErrNameTaken,
+		},
 		{"waits for the remaining time of a sealed lease", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
 			103 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
-		{"admitted after the remaining time", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, newHello(1, "j", "b"), nil},
+		{
+			"admitted after the remaining time", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
+			104 * time.Second, newHello(1, "j", "b"), nil,
+		},
 		{"a new session cancels a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
 		{"refused during quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
 			108 * time.Second, newHello(8, "i", "b"), ErrQuarantined},
@@ -89,7 +95,8 @@ func TestGrantorAdmit(t *testing.T) {
 			if !errors.Is(err, c.want) {
 				t.Fatalf("got %v, want %v", err, c.want)
 			}
-			if err == nil && (got.State != Open || got.Grantor != "run2" || got.Session != c.hello.Session || got.Quarantined || got.Remaining != 0) {
+			if err == nil &&
+				(got.State != Open || got.Grantor != "run2" || got.Session != c.hello.Session || got.Quarantined || got.Remaining != 0) {
 				t.Errorf("got %+v", got)
 			}
 		})

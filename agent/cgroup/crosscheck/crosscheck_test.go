@@ -162,7 +162,8 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, text := range map[string]string{
-			"cgroup.controllers": "cpu memory pids", "cgroup.subtree_control": "cpu memory pids", "cgroup.procs": "", "cgroup.kill": "", "cgroup.type": "domain",
+			"cgroup.controllers": "cpu memory pids", "cgroup.subtree_control": "cpu memory pids",
+			"cgroup.procs": "", "cgroup.kill": "", "cgroup.type": "domain",
 			"cpu.weight": "100", "cpu.max": "max 100000", "memory.max": "max", "memory.swap.max": "max", "pids.max": "max",
 			"cpu.stat":       "usage_usec 1234567\nuser_usec 1000000\nsystem_usec 234567\nnr_periods 9\nnr_throttled 3\nthrottled_usec 250000\n",
 			"memory.current": "10485760\n", "memory.stat": "anon 4096\nfile 8192\ninactive_file 4194304\n",
@@ -220,7 +221,8 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		wrote[name] = strings.TrimSpace(string(b))
 		write(filepath.Join(group.Unified, name), "")
 	}
-	weight, memory, swap, quota, period := uint64(cgroup.Weight(cgroup.Shares(limits.CPURequest))), limits.MemoryBytes, int64(0), int64(150000), uint64(100000)
+	weight, memory, swap, quota, period := uint64(cgroup.Weight(cgroup.Shares(limits.CPURequest))),
+		limits.MemoryBytes, int64(0), int64(150000), uint64(100000)
 	if err := theirs.Update(&cgroup2.Resources{
 		CPU: &cgroup2.CPU{Weight: &weight, Max: cgroup2.NewCPUMax(&quota, &period)}, Memory: &cgroup2.Memory{Max: &memory, Swap: &swap},
 		Pids: &cgroup2.Pids{Max: limits.PIDs},

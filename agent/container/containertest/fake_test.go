@@ -16,8 +16,10 @@ import (
 
 // programs lists the suite's commands. newFake selects each behaviour by the command name.
 var programs = containertest.Programs{
-	Forever: []string{"forever"}, Stubborn: []string{"stubborn"}, Fill: []string{"fill"}, Exit3: []string{"exit3"}, Missing: []string{"missing"},
-	Write: []string{"write"}, Read: []string{"read"}, Hostname: []string{"hostname"}, WhoAmI: []string{"whoami"}, Processes: []string{"processes"},
+	Forever: []string{"forever"}, Stubborn: []string{"stubborn"}, Fill: []string{"fill"},
+	Exit3: []string{"exit3"}, Missing: []string{"missing"},
+	Write: []string{"write"}, Read: []string{"read"}, Hostname: []string{"hostname"},
+	WhoAmI: []string{"whoami"}, Processes: []string{"processes"},
 	Hog:   []string{"hog"},
 	Lines: []string{"lines"}, ExecOut: []string{"out"}, ExecFlood: []string{"flood"}, ExecHang: []string{"hang"},
 	Echo: []string{"echo"}, TTY: []string{"tty"},

@@ -170,9 +170,10 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
 	b.needs("full")
-	c := b.sh(`exec su app -c 'trap "exit 5" PWR; echo ready > /dev/stdout; while :; do sleep 0.01; done'`, func(c *container.ContainerConfig) {
-		c.StopSignal, c.DropCapabilities = int(syscall.SIGPWR), []string{"KILL"}
-	})
+	c := b.sh(`exec su app -c 'trap "exit 5" PWR; echo ready > /dev/stdout; while :; do sleep 0.01; done'`,
+		func(c *container.ContainerConfig) {
+			c.StopSignal, c.DropCapabilities = int(syscall.SIGPWR), []string{"KILL"}
+		})
 	b.until("the trap", func() bool { return b.log(c.ID) == "ready\n" })
 	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
 		t.Errorf("exited with %+v, %v; want exit code 5", b.find(c.ID), err)

@@ -58,7 +58,9 @@ func (b *fixture) ensure() (container.Pod, error) {
 			b.t.Errorf("remove pod: %v", err)
 		}
 	})
-	return b.EnsurePod(b.ctx, b.adjustPod(container.PodConfig{PodRef: b.ref, Namespace: "default", Name: "single", FenceSlot: 3, Grace: time.Second}))
+	return b.EnsurePod(b.ctx, b.adjustPod(container.PodConfig{
+		PodRef: b.ref, Namespace: "default", Name: "single", FenceSlot: 3, Grace: time.Second,
+	}))
 }
 
 // writers starts a container in which the main process and a daemon each write a file every 5 ms. The returned function reports
@@ -67,7 +69,8 @@ func (b *fixture) writers() (container.Container, func() time.Time) {
 	b.t.Helper()
 	dir := b.Dirs(b.ref).Pod
 	loop := "while :; do date +%s.%N > $MUSTER_POD_DIR/$1; sleep 0.005; done"
-	script := "trap '' TERM; setsid sh -c \"(trap '' TERM; set -- b; " + strings.ReplaceAll(loop, "$", "\\$") + ") & exit 0\"; set -- a; " + loop
+	script := "trap '' TERM; setsid sh -c \"(trap '' TERM; set -- b; " +
+		strings.ReplaceAll(loop, "$", "\\$") + ") & exit 0\"; set -- a; " + loop
 	c := b.sh(script)
 	last := func() (latest time.Time) {
 		for _, n := range []string{"a", "b"} {
@@ -178,7 +181,8 @@ func TestThrottledContainerStopsQuickly(t *testing.T) {
 	}
 	group := groups(b.dir).Pod(cgroup.PodName(b.ref.UID, b.ref.Epoch))
 	busy := func() container.Container {
-		c := b.sh("cd $MUSTER_POD_DIR; rm -f start; mkfifo start; i=0; while [ $((i += 1)) -le 100 ]; do (read x < start; while :; do :; done) & done; : > start; wait")
+		c := b.sh("cd $MUSTER_POD_DIR; rm -f start; mkfifo start; i=0; while [ $((i += 1)) -le 100 ]; do (read x < start; " +
+			"while :; do :; done) & done; : > start; wait")
 		b.until("100 processes", func() bool {
 			all, err := group.Processes()
 			return err == nil && len(all) > 100

@@ -14,9 +14,13 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-func (b *fixture) interact(ctx context.Context, id container.ContainerID, script string, change ...func(*container.Interaction)) (int32, string, error) {
+func (b *fixture) interact(
+	ctx context.Context, id container.ContainerID, script string, change ...func(*container.Interaction),
+) (int32, string, error) {
 	var out bytes.Buffer
-	cmd := container.Interaction{Argv: []string{"/bin/sh", "-c", script}, Env: []string{"PATH=/usr/bin:/bin"}, Stdout: &out, Stderr: io.Discard}
+	cmd := container.Interaction{
+		Argv: []string{"/bin/sh", "-c", script}, Env: []string{"PATH=/usr/bin:/bin"}, Stdout: &out, Stderr: io.Discard,
+	}
 	for _, c := range change {
 		c(&cmd)
 	}
@@ -56,7 +60,8 @@ func TestInteractDoesNotWaitForBackgroundProcesses(t *testing.T) {
 	for _, tty := range []bool{false, true} {
 		sleep := unique()
 		start := time.Now()
-		code, out, err := b.interact(b.ctx, c.ID, "trap '' HUP; "+daemonise(sleep)+"head -c 20000 /dev/zero | tr '\\0' x; exit 3", func(c *container.Interaction) { c.TTY = tty })
+		code, out, err := b.interact(b.ctx, c.ID, "trap '' HUP; "+daemonise(sleep)+"head -c 20000 /dev/zero | tr "+
+			"'\\0' x; exit 3", func(c *container.Interaction) { c.TTY = tty })
 		if err != nil || code != 3 || out != strings.Repeat("x", 20000) {
 			t.Errorf("terminal %v: %d, %d bytes, %v", tty, code, len(out), err)
 		}
@@ -80,7 +85,8 @@ func TestCommandsInheritOnlyStandardStreams(t *testing.T) {
 			t.Errorf("a container has %q, want %q", got, want)
 		}
 		c := b.sh("sleep 3600")
-		if res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}}); err != nil || string(res.Stdout) != want+"\n" {
+		if res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show},
+			Env: []string{"PATH=/usr/bin:/bin"}}); err != nil || string(res.Stdout) != want+"\n" {
 			t.Errorf("a probe's command has %q, %v, want %q", res.Stdout, err, want)
 		}
 		for _, tty := range []bool{false, true} {
@@ -111,7 +117,9 @@ func TestContainerUserCanOpenItsTerminal(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.needs("full")
-	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "main", Argv: []string{"/bin/sleep", "3600"}, WorkingDir: "/", UID: 1234, GID: 1234})
+	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{
+		Name: "main", Argv: []string{"/bin/sleep", "3600"}, WorkingDir: "/", UID: 1234, GID: 1234,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

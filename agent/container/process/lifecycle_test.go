@@ -67,7 +67,8 @@ func (b *fixture) adjustPod(cfg container.PodConfig) container.PodConfig {
 
 func (b *fixture) pod(ref container.PodRef) {
 	b.t.Helper()
-	if _, err := b.EnsurePod(b.ctx, b.adjustPod(container.PodConfig{PodRef: ref, Namespace: "default", Name: "web", Hostname: "web-host"})); err != nil {
+	if _, err := b.EnsurePod(b.ctx,
+		b.adjustPod(container.PodConfig{PodRef: ref, Namespace: "default", Name: "web", Hostname: "web-host"})); err != nil {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(func() { // use a new runtime, because the test may have closed the first
@@ -219,7 +220,11 @@ func eachMode(t *testing.T, test func(t *testing.T, b *fixture)) {
 		name   string
 		shape  func(*container.PodConfig)
 		change []func(*process.Config)
-	}{{"Isolated", nil, nil}, {"SharedPIDs", sharePID, nil}, {"NodesPIDs", hostPID, nil}, {"Plain", nil, []func(*process.Config){withoutIsolation}}} {
+	}{
+		{"Isolated", nil, nil}, {"SharedPIDs", sharePID, nil}, {"NodesPIDs", hostPID, nil}, {
+			"Plain", nil, []func(*process.Config){withoutIsolation},
+		},
+	} {
 		t.Run(mode.name, func(t *testing.T) {
 			t.Parallel()
 			if mode.name == "SharedPIDs" && os.Geteuid() != 0 {
@@ -263,7 +268,8 @@ func TestPodOutlivesAgentAndIsAdopted(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
 			t.Fatal(err)
 		}
-		state := filepath.Join(b.dir, "pods", b.ref.UID+"-7", "c", "short_"+string(short.ID[strings.LastIndex(string(short.ID), "/")+1:]), "state")
+		state := filepath.Join(b.dir, "pods", b.ref.UID+"-7", "c",
+			"short_"+string(short.ID[strings.LastIndex(string(short.ID), "/")+1:]), "state")
 		b.until("the exit code on disk", func() bool {
 			s, _ := os.ReadFile(state)
 			return strings.Contains(string(s), "exit=9\n")
@@ -394,7 +400,8 @@ func TestSuspendedSupervisorMakesListIncomplete(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, 200*time.Millisecond)
 	defer cancel()
-	if _, err := b.StartContainer(ctx, b.ref, container.ContainerConfig{Name: "side", Argv: []string{"true"}}); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := b.StartContainer(ctx, b.ref,
+		container.ContainerConfig{Name: "side", Argv: []string{"true"}}); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("start: %v", err)
 	}
 	if err := b.RemovePod(b.ctx, b.ref); err != nil {
@@ -458,7 +465,9 @@ func TestExecDoesNotWaitForInheritedPipes(t *testing.T) {
 	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	start := time.Now()
-	r, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", "echo early; sleep 3600 & exit 3"}, Timeout: 30 * time.Second})
+	r, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+		Argv: []string{"sh", "-c", "echo early; sleep 3600 & exit 3"}, Timeout: 30 * time.Second,
+	})
 	if err != nil || r.ExitCode != 3 || string(r.Stdout) != "early\n" {
 		t.Errorf("got %+v, %v", r, err)
 	}
@@ -499,7 +508,8 @@ func TestContainerSeesItsOwnPIDsHostNameAndTmp(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(below, "f"), []byte("host\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	script := "echo $$; readlink /proc/self >/dev/null; ls /proc | grep -c '^[0-9]'; hostname; ls -A /tmp; touch /tmp/mine; cat " + below + "/f"
+	script := "echo $$; readlink /proc/self >/dev/null; ls /proc | grep -c '^[0-9]'; hostname; ls -A /tmp; touch /tmp/mine; cat " +
+		below + "/f"
 	for range 2 { // /tmp is empty at each restart
 		got := b.output(script, func(c *container.ContainerConfig) {
 			c.Mounts = []container.Mount{{Source: below, Target: below}}
@@ -536,7 +546,8 @@ func TestPodDirectoriesAreWritable(t *testing.T) {
 	t.Parallel()
 	eachMode(t, func(t *testing.T, b *fixture) {
 		d := b.Dirs(b.ref)
-		got := b.output("cat $MUSTER_POD_DIR/epoch; for d in $MUSTER_POD_DIR "+d.Home+" "+d.Tmp+"; do echo x > $d/mine && cat $d/mine; done", asOtherUser)
+		got := b.output("cat $MUSTER_POD_DIR/epoch; for d in $MUSTER_POD_DIR "+d.Home+" "+d.Tmp+"; do echo x > $d/mine && cat $d/mine; done",
+			asOtherUser)
 		if got != "7\nx\nx\nx\n" {
 			t.Errorf("got %q", got)
 		}
@@ -616,11 +627,20 @@ func TestStartErrorsNameTheCause(t *testing.T) {
 		cfg  container.ContainerConfig
 		want string
 	}{
-		{"not in PATH", container.ContainerConfig{Argv: []string{"no-such-program"}}, `exec "no-such-program": executable file not found in $PATH`},
+		{
+			"not in PATH", container.ContainerConfig{Argv: []string{"no-such-program"}},
+			`exec "no-such-program": executable file not found in $PATH`,
+		},
 		{"missing file", container.ContainerConfig{Argv: []string{"/no/such"}}, `exec "/no/such": no such file or directory`},
 		{"not executable", container.ContainerConfig{Argv: []string{"/etc/passwd"}}, `exec "/etc/passwd": permission denied`},
-		{"missing directory", container.ContainerConfig{Argv: []string{"true"}, WorkingDir: "/no/such"}, "working directory /no/such: no such file"},
-		{"missing mount", container.ContainerConfig{Argv: []string{"true"}, Mounts: []container.Mount{{Source: "/no/such", Target: "/no/such"}}}, "/no/such"},
+		{
+			"missing directory", container.ContainerConfig{Argv: []string{"true"}, WorkingDir: "/no/such"},
+			"working directory /no/such: no such file",
+		},
+		{
+			"missing mount",
+			container.ContainerConfig{Argv: []string{"true"}, Mounts: []container.Mount{{Source: "/no/such", Target: "/no/such"}}}, "/no/such",
+		},
 		{"no command", container.ContainerConfig{}, "no command"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

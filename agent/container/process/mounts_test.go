@@ -36,7 +36,9 @@ func TestMountOverSymlinkWhoseTargetIsCovered(t *testing.T) {
 	for _, name := range []string{"run", "var-run"} {
 		volume := container.Mount{Volume: "run", Target: at(name)}
 		for i, mounts := range [][]container.Mount{{volume, own}, {own, volume}} {
-			if got := b.runIn(ref, fmt.Sprint(name, i), "cat "+at("link")+"; ls "+at("run"), func(c *container.ContainerConfig) { c.Mounts = mounts }); got != "the pod's\n" {
+			if got := b.runIn(ref, fmt.Sprint(name, i), "cat "+at("link")+"; ls "+at("run"), func(c *container.ContainerConfig) {
+				c.Mounts = mounts
+			}); got != "the pod's\n" {
 				t.Errorf("with a volume at %s, order %d: the container sees %q", name, i, got)
 			}
 		}
@@ -56,8 +58,12 @@ func TestNestedMountThroughSymlinkKeepsOuterVolume(t *testing.T) {
 	inner, outer := container.Mount{Volume: "app", Target: at("run/app")}, container.Mount{Volume: "run", Target: at("var-run")}
 	for i, mounts := range [][]container.Mount{{outer, inner}, {inner, outer}} {
 		written := fmt.Sprint("by ", i, "\n")
-		b.runIn(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"), func(c *container.ContainerConfig) { c.Mounts = mounts })
-		if got := b.runIn(ref, fmt.Sprint("b", i), "cat "+at("var-run/file")+"; ls "+at("var-run/app"), func(c *container.ContainerConfig) { c.Mounts = []container.Mount{outer} }); got != written {
+		b.runIn(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"), func(c *container.ContainerConfig) {
+			c.Mounts = mounts
+		})
+		if got := b.runIn(ref, fmt.Sprint("b", i), "cat "+at("var-run/file")+"; ls "+at("var-run/app"), func(c *container.ContainerConfig) {
+			c.Mounts = []container.Mount{outer}
+		}); got != written {
 			t.Errorf("order %d: another container of the pod sees %q, want %q", i, got, written)
 		}
 	}
@@ -68,13 +74,17 @@ func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
 	at := symlinkTree(t)
-	if err := errors.Join(os.MkdirAll(at("muster/data/member"), 0o755), os.MkdirAll(at("muster/free"), 0o755), os.WriteFile(at("muster/data/muster.json"), nil, 0o644),
+	if err := errors.Join(os.MkdirAll(at("muster/data/member"), 0o755), os.MkdirAll(at("muster/free"), 0o755),
+		os.WriteFile(at("muster/data/muster.json"), nil, 0o644),
 		os.WriteFile(at("muster/data/member/secret"), nil, 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	show := "cat $MUSTER_POD_DIR/epoch; ls " + b.dir + " " + b.dir + "/pods | grep -v -e : -e ^pods; find " + at("muster") + " /muster-test -mindepth 1 | sort"
+	show := "cat $MUSTER_POD_DIR/epoch; ls " + b.dir + " " + b.dir + "/pods | grep -v -e : -e ^pods; find " +
+		at("muster") + " /muster-test -mindepth 1 | sort"
 	for name, x := range map[string]struct{ source, want string }{
-		"parent":      {at("."), "/muster-test/link\n/muster-test/muster\n/muster-test/own\n/muster-test/run\n/muster-test/run/file\n/muster-test/var-run\n"},
+		"parent": {
+			at("."), "/muster-test/link\n/muster-test/muster\n/muster-test/own\n/muster-test/run\n/muster-test/run/file\n/muster-test/var-run\n",
+		},
 		"itself":      {at("muster"), ""},
 		"what-is-in":  {at("muster/data/member"), ""},
 		"file-in-it":  {at("muster/data/member/secret"), ""},
@@ -126,10 +136,13 @@ func TestShadowDirectoryInheritsReadOnly(t *testing.T) {
 		"host-directory": {around: []container.Mount{{Source: empty, Target: "/muster-test", ReadOnly: true}}, want: "no\nno\nyes\nyes\n"},
 		"writable":       {want: "yes\nyes\nyes\nyes\n"},
 	} {
-		if got := b.runIn(ref, name, "cd /muster-test; for d in . app app/config app/data; do touch $d/file 2>/dev/null && echo yes || echo no; done", func(cfg *container.ContainerConfig) {
-			cfg.ReadOnlyRoot = c.readOnlyRoot
-			cfg.Mounts = append(c.around, container.Mount{Volume: "v", Target: "/muster-test/app/config"}, container.Mount{Volume: "v", Target: "/muster-test/app/data"})
-		}); got != c.want {
+		if got := b.runIn(ref, name,
+			"cd /muster-test; for d in . app app/config app/data; do touch $d/file 2>/dev/null && echo yes || echo no; done",
+			func(cfg *container.ContainerConfig) {
+				cfg.ReadOnlyRoot = c.readOnlyRoot
+				cfg.Mounts = append(c.around, container.Mount{Volume: "v", Target: "/muster-test/app/config"},
+					container.Mount{Volume: "v", Target: "/muster-test/app/data"})
+			}); got != c.want {
 			t.Errorf("%s: writable paths: %q, want %q", name, got, c.want)
 		}
 	}

@@ -40,7 +40,8 @@ func (b *fixture) addPod(change func(*container.PodConfig)) container.PodRef {
 func (b *fixture) runIn(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	cfg := container.ContainerConfig{
-		Name: name, Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"},
+		Name: name, Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1,
+		Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"},
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -174,7 +175,8 @@ func TestSharedMemoryIsPrivateAndWritable(t *testing.T) {
 		t.Errorf("below a read-only root: %q", got)
 	}
 	b.needs("full")
-	if got := b.runIn(b.ref, "b", "cat "+name+"; stat -c %a /dev/shm; df -k --output=size /dev/shm | tail -n 1"); strings.Join(strings.Fields(got), " ") != "mine 1777 65536" {
+	if got := b.runIn(b.ref, "b", "cat "+name+
+		"; stat -c %a /dev/shm; df -k --output=size /dev/shm | tail -n 1"); strings.Join(strings.Fields(got), " ") != "mine 1777 65536" {
 		t.Errorf("another container of the pod: %q", got)
 	}
 	if _, err := os.Stat(name); !errors.Is(err, os.ErrNotExist) {
@@ -186,7 +188,8 @@ func TestSharedMemoryIsPrivateAndWritable(t *testing.T) {
 	if err := os.WriteFile(name, []byte("machine's\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.runIn(b.addPod(func(c *container.PodConfig) { c.HostIPC = true }), "a", "cat "+name+"; touch "+name+"-not 2>&1 && rm "+name+"-not", readOnly); got != "machine's\n" {
+	if got := b.runIn(b.addPod(func(c *container.PodConfig) { c.HostIPC = true }), "a",
+		"cat "+name+"; touch "+name+"-not 2>&1 && rm "+name+"-not", readOnly); got != "machine's\n" {
 		t.Errorf("a pod with hostIPC: %q", got)
 	}
 }
@@ -196,9 +199,12 @@ func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Network = w })
 	b.needs("full")
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
-	const serve = `exec perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); bind(S,sockaddr_in(8080,INADDR_ANY)) or die "bind: $!\n"; listen(S,5); print "listens\n"; $|=1; print ""; while(accept(C,S)){print C "hello\n"; close C}'`
+	const serve = `exec perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); bind(S,sockaddr_in(8080,INADDR_ANY)) or die ` +
+		`"bind: $!\n"; listen(S,5); print "listens\n"; $|=1; print ""; while(accept(C,S)){print C "hello\n"; close C}'`
 	listener := func(ref container.PodRef, name string) container.Container {
-		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{Name: name, Argv: []string{"/bin/sh", "-c", serve}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"}})
+		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
+			Name: name, Argv: []string{"/bin/sh", "-c", serve}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -206,7 +212,8 @@ func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
 	}
 	ref, other := b.addPod(own), b.addPod(own)
 	first := listener(ref, "a")
-	reqCtx := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
+	reqCtx := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); ` +
+		`if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
 	if got := b.runIn(ref, "b", reqCtx); got != "hello\n" {
 		t.Errorf("localhost in the same pod returned %q", got)
 	}
@@ -251,24 +258,29 @@ func TestVolumesAreSharedAndRemovedWithPod(t *testing.T) {
 		}
 	}
 	disk := container.Mount{Volume: "disk", Target: "/muster-test/data"}
-	if got := b.runIn(ref, "a", "echo hello > /muster-test/data/file && stat -c %a /muster-test/data; ls /usr >/dev/null && echo sees", with(disk)); got != "777\nsees\n" {
+	if got := b.runIn(ref, "a", "echo hello > /muster-test/data/file && stat -c %a /muster-test/data; ls /usr >/dev/null && echo sees",
+		with(disk)); got != "777\nsees\n" {
 		t.Errorf("the first container: %q", got)
 	}
 	disk.ReadOnly = true
-	if got := b.runIn(ref, "b", "cat /muster-test/data/file; echo x 2>/dev/null > /muster-test/data/file || echo refused", with(disk)); got != "hello\nrefused\n" {
+	if got := b.runIn(ref, "b", "cat /muster-test/data/file; echo x 2>/dev/null > /muster-test/data/file || echo refused",
+		with(disk)); got != "hello\nrefused\n" {
 		t.Errorf("the second one, read-only: %q", got)
 	}
 	sub := container.Mount{Volume: "disk", SubPath: "deep/er", Target: "/muster-test"}
 	if got := b.runIn(ref, "c", "touch /muster-test/in && echo made", with(sub)); got != "made\n" {
 		t.Errorf("a sub-path: %q", got)
 	}
-	if got := b.runIn(ref, "d", "find /usr/lib/muster-test -type f | sort; ls -d /usr/lib/os-release", with(container.Mount{Volume: "disk", Target: "/usr/lib/muster-test"})); got !=
+	if got := b.runIn(ref, "d", "find /usr/lib/muster-test -type f | sort; ls -d /usr/lib/os-release",
+		with(container.Mount{Volume: "disk", Target: "/usr/lib/muster-test"})); got !=
 		"/usr/lib/muster-test/deep/er/in\n/usr/lib/muster-test/file\n/usr/lib/os-release\n" {
 		t.Errorf("below a directory that lacks the mount point: %q", got)
 	}
 	if full {
 		memory := with(container.Mount{Volume: "memory", Target: "/muster-test"})
-		if got := b.runIn(ref, "e", "stat -f -c %T /muster-test; head -c 2000000 /dev/zero 2>/dev/null > /muster-test/big; stat -c %s /muster-test/big", memory); got != "tmpfs\n1048576\n" {
+		if got := b.runIn(ref, "e",
+			"stat -f -c %T /muster-test; head -c 2000000 /dev/zero 2>/dev/null > /muster-test/big; stat -c %s /muster-test/big",
+			memory); got != "tmpfs\n1048576\n" {
 			t.Errorf("memory of 1 MiB: %q", got)
 		}
 		if got := b.runIn(ref, "f", "ls /muster-test", memory); got != "big\n" {
@@ -307,13 +319,14 @@ func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 	} {
 		c.around.Target = outer
 		n := strconv.Itoa(i)
-		if got := b.runIn(ref, "a"+n, "cd "+outer+" && echo outer > file"+n+" && echo inner > deep/inner/file"+n+" && ls file* deep/inner", func(cfg *container.ContainerConfig) {
-			cfg.Mounts = []container.Mount{{Volume: "inner", Target: inner}, c.around} // deliberately list the inner mount first
-			cfg.ReadOnlyRoot = c.readOnly
-			if os.Geteuid() == 0 && c.around.Volume != "" {
-				cfg.UID, cfg.GID = 65534, 65534
-			}
-		}); !strings.Contains(got, "file"+n+"\n") {
+		if got := b.runIn(ref, "a"+n, "cd "+outer+" && echo outer > file"+n+" && echo inner > deep/inner/file"+n+" && ls file* deep/inner",
+			func(cfg *container.ContainerConfig) {
+				cfg.Mounts = []container.Mount{{Volume: "inner", Target: inner}, c.around} // deliberately list the inner mount first
+				cfg.ReadOnlyRoot = c.readOnly
+				if os.Geteuid() == 0 && c.around.Volume != "" {
+					cfg.UID, cfg.GID = 65534, 65534
+				}
+			}); !strings.Contains(got, "file"+n+"\n") {
 			t.Errorf("%+v: %q", c, got)
 		}
 		if got := b.runIn(ref, "b"+n, "cat "+outer+"/file"+n+" /muster-inner/file"+n, func(cfg *container.ContainerConfig) {
@@ -322,15 +335,17 @@ func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 			t.Errorf("%+v: another container sees the written data as %q", c, got)
 		}
 	}
-	if got := b.runIn(ref, "file", "cat "+outer+"/deep/one; echo more > "+outer+"/more; ls -A "+outer+"/deep", func(cfg *container.ContainerConfig) {
-		cfg.Mounts = []container.Mount{{Volume: "outer", Target: outer}, {Volume: "inner", SubPath: "file0", Target: outer + "/deep/one"}}
-	}); got != "inner\ninner\none\n" {
+	if got := b.runIn(ref, "file", "cat "+outer+"/deep/one; echo more > "+outer+"/more; ls -A "+outer+"/deep",
+		func(cfg *container.ContainerConfig) {
+			cfg.Mounts = []container.Mount{{Volume: "outer", Target: outer}, {Volume: "inner", SubPath: "file0", Target: outer + "/deep/one"}}
+		}); got != "inner\ninner\none\n" {
 		t.Errorf("a file in a volume: %q", got)
 	}
 	empty := t.TempDir()
-	if got := b.runIn(ref, "only", "cat "+outer+"/deep/inner/file0; touch "+outer+"/x 2>/dev/null || echo refused", func(cfg *container.ContainerConfig) {
-		cfg.Mounts = []container.Mount{{Source: empty, Target: outer, ReadOnly: true}, {Volume: "inner", Target: inner}}
-	}); got != "inner\nrefused\n" {
+	if got := b.runIn(ref, "only", "cat "+outer+"/deep/inner/file0; touch "+outer+"/x 2>/dev/null || echo refused",
+		func(cfg *container.ContainerConfig) {
+			cfg.Mounts = []container.Mount{{Source: empty, Target: outer, ReadOnly: true}, {Volume: "inner", Target: inner}}
+		}); got != "inner\nrefused\n" {
 		t.Errorf("in a directory of the host that is mounted read-only: %q", got)
 	}
 	if made, err := os.ReadDir(empty); err != nil || len(made) > 0 {
@@ -352,7 +367,8 @@ func TestWriteFilesKeepsNestedMounts(t *testing.T) {
 	}
 	write("old\n")
 	c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
-		Name: "a", Argv: []string{"/bin/sh", "-c", "echo kept > /muster-test/data/file; exec sleep 100"}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"},
+		Name: "a", Argv: []string{"/bin/sh", "-c", "echo kept > /muster-test/data/file; exec sleep 100"},
+		WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/bin:/bin"},
 		Mounts: []container.Mount{{Volume: "files", Target: "/muster-test", ReadOnly: true}, {Volume: "data", Target: "/muster-test/data"}},
 	})
 	if err != nil {
@@ -361,7 +377,9 @@ func TestWriteFilesKeepsNestedMounts(t *testing.T) {
 	shows := func(want string) {
 		t.Helper()
 		b.until(want, func() bool {
-			res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"cat", "/muster-test/conf", "/muster-test/data/file"}, Timeout: 10 * time.Second})
+			res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+				Argv: []string{"cat", "/muster-test/conf", "/muster-test/data/file"}, Timeout: 10 * time.Second,
+			})
 			return err == nil && string(res.Stdout) == want
 		})
 	}
@@ -376,7 +394,9 @@ func TestNewFilesInheritVolumeGroup(t *testing.T) {
 	ref := b.addPod(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "disk", GID: 2000}, {Name: "memory", Memory: true, GID: 2000}}
 	})
-	for _, m := range []container.Mount{{Volume: "disk"}, {Volume: "disk", SubPath: "a/b"}, {Volume: "memory"}, {Volume: "memory", SubPath: "a/b"}} {
+	for _, m := range []container.Mount{
+		{Volume: "disk"}, {Volume: "disk", SubPath: "a/b"}, {Volume: "memory"}, {Volume: "memory", SubPath: "a/b"},
+	} {
 		m.Target = "/muster-test"
 		as := func(uid int) func(*container.ContainerConfig) {
 			return func(c *container.ContainerConfig) {
@@ -385,7 +405,8 @@ func TestNewFilesInheritVolumeGroup(t *testing.T) {
 		}
 		name := m.Volume + strconv.Itoa(len(m.SubPath))
 		b.runIn(ref, name+"-writer", "umask 007; mkdir /muster-test/dir; echo shared > /muster-test/dir/file", as(1001))
-		if got := b.runIn(ref, name+"-reader", "cat /muster-test/dir/file; echo more >> /muster-test/dir/file && stat -c %g /muster-test/dir/file", as(1002)); got != "shared\n2000\n" {
+		if got := b.runIn(ref, name+"-reader",
+			"cat /muster-test/dir/file; echo more >> /muster-test/dir/file && stat -c %g /muster-test/dir/file", as(1002)); got != "shared\n2000\n" {
 			t.Errorf("%+v: another user of the group: %q", m, got)
 		}
 	}
@@ -403,7 +424,9 @@ func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
 	})
 	for i, readOnly := range []bool{false, true} {
 		name := "b" + strconv.Itoa(i)
-		got := b.runIn(other, name, "echo mine > "+own.Home+"/"+name+"; find "+pods+" -type f | sort", func(c *container.ContainerConfig) { c.ReadOnlyRoot = readOnly })
+		got := b.runIn(other, name, "echo mine > "+own.Home+"/"+name+"; find "+pods+" -type f | sort", func(c *container.ContainerConfig) {
+			c.ReadOnlyRoot = readOnly
+		})
 		want := own.Pod + "/epoch\n" + own.Home + "/b0\n"
 		if readOnly {
 			want += own.Home + "/b1\n"
@@ -426,7 +449,8 @@ func TestSubPathCannotEscapeVolume(t *testing.T) {
 	})
 	for _, sub := range []string{"out", "up", "out/ssl", "../x", "link/../../x"} {
 		_, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
-			Name: "b", Argv: []string{"true"}, WorkingDir: "/", UID: -1, GID: -1, Mounts: []container.Mount{{Volume: "v", SubPath: sub, Target: "/v"}},
+			Name: "b", Argv: []string{"true"}, WorkingDir: "/", UID: -1, GID: -1,
+			Mounts: []container.Mount{{Volume: "v", SubPath: sub, Target: "/v"}},
 		})
 		if !errors.Is(err, container.ErrCannotStart) || !strings.Contains(err.Error(), "subPath "+sub) {
 			t.Errorf("sub-path %s: %v", sub, err)
@@ -445,7 +469,8 @@ func TestReadOnlyRootKeepsTmpAndVolumesWritable(t *testing.T) {
 	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	d := b.Dirs(ref)
 	host := t.TempDir()
-	script := fmt.Sprintf(`for d in %s /var/tmp /tmp %s /muster-v /; do touch $d/muster-file 2>/dev/null && echo yes $d || echo no $d; done`, host, d.Tmp)
+	script := fmt.Sprintf(`for d in %s /var/tmp /tmp %s /muster-v /; do touch $d/muster-file 2>/dev/null && echo yes $d || `+
+		`echo no $d; done`, host, d.Tmp)
 	want := fmt.Sprintf("no %s\nno /var/tmp\nyes /tmp\nyes %s\nyes /muster-v\nno /\n", host, d.Tmp)
 	if strings.HasPrefix(host, "/tmp/") { // the container cannot see the host's /tmp
 		host = "/var"
@@ -506,10 +531,14 @@ func testCapabilities(t *testing.T, b *fixture) {
 	t.Helper()
 	const show = "grep -E '^Cap(Bnd|Eff|Amb)' /proc/self/status | cut -f2"
 	if os.Geteuid() != 0 {
-		if got := b.runIn(b.ref, "a", show, func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }); strings.Fields(got)[0] != "0000000000000000" {
+		if got := b.runIn(b.ref, "a", show, func(c *container.ContainerConfig) {
+			c.DropCapabilities = []string{"ALL"}
+		}); strings.Fields(got)[0] != "0000000000000000" {
 			t.Errorf("a non-root user's container has capabilities: %s", got)
 		}
-		_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "b", Argv: []string{"true"}, UID: -1, GID: -1, AddCapabilities: []string{"CHOWN"}})
+		_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{
+			Name: "b", Argv: []string{"true"}, UID: -1, GID: -1, AddCapabilities: []string{"CHOWN"},
+		})
 		if !errors.Is(err, container.ErrUnsupported) || !strings.Contains(err.Error(), "capabilities.add") {
 			t.Errorf("adding a capability as a non-root user: %v", err)
 		}
@@ -548,12 +577,16 @@ func testCapabilities(t *testing.T, b *fixture) {
 		}
 	}
 	// Execs have the same bounding set as the container.
-	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "long", Argv: []string{"/bin/sleep", "100"}, UID: -1, GID: -1, DropCapabilities: []string{"ALL"}})
+	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{
+		Name: "long", Argv: []string{"/bin/sleep", "100"}, UID: -1, GID: -1, DropCapabilities: []string{"ALL"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 5 { // repeat, because the exec server may fork from different threads
-		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/grep", "CapBnd", "/proc/self/status"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10})
+		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+			Argv: []string{"/bin/grep", "CapBnd", "/proc/self/status"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
+		})
 		if err != nil || !strings.Contains(string(res.Stdout), "0000000000000000") {
 			t.Errorf("exec: %v, %q", err, res.Stdout)
 		}
@@ -672,7 +705,9 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 5 { // repeat, because the exec server may fork from different threads
-		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10})
+		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+			Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
+		})
 		if err != nil || string(res.Stdout) != "Seccomp:\t2\nrefused\n" {
 			t.Errorf("exec: %v, %q", err, res.Stdout)
 		}
@@ -728,7 +763,8 @@ func TestLimitsAreEnforced(t *testing.T) {
 			}
 		}
 	}
-	if got := b.runIn(ref, "pids", "for i in $(seq 100); do sleep 5 & done 2>&1 | tail -n 1; wait", limited(container.Limits{})); !strings.Contains(got, "fork") {
+	if got := b.runIn(ref, "pids", "for i in $(seq 100); do sleep 5 & done 2>&1 | tail -n 1; wait",
+		limited(container.Limits{})); !strings.Contains(got, "fork") {
 		t.Errorf("100 processes with a PID limit of 64: %q", got)
 	}
 	if got := b.runIn(ref, "cpu", "perl -e '$end = time + 1.5; 1 while time < $end; print((times)[0] < 1 ? \"held\\n\" : \"free\\n\")'",

@@ -26,7 +26,8 @@ func TestMain(m *testing.M) {
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	cfg := process.Config{
-		DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test", Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test",
+		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -92,7 +93,9 @@ func TestAllAsNonRootUser(t *testing.T) {
 	if err := os.WriteFile(binary, self, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	env := []string{envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
+	env := []string{
+		envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH"),
+	}
 	env = append(env, "CI="+os.Getenv("CI"))
 	var args []string
 	if end, ok := t.Deadline(); ok { // let the child time out first, so that it prints its stack traces

@@ -66,8 +66,12 @@ func TestProjectReplacesAllFiles(t *testing.T) {
 		for range rapid.IntRange(1, 4).Draw(t, "times") {
 			want := map[string]string{}
 			var files []container.File
-			for _, path := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "c/d", "c/e", "f/g/h", "x.conf"}), 0, 6, rapid.ID[string]).Draw(t, "paths") {
-				f := container.File{Path: path, Data: []byte(rapid.StringN(0, 3, 9).Draw(t, "text")), Mode: rapid.SampledFrom([]fs.FileMode{0o644, 0o400, 0o755}).Draw(t, "mode")}
+			for _, path := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "c/d", "c/e", "f/g/h", "x.conf"}),
+				0, 6, rapid.ID[string]).Draw(t, "paths") {
+				f := container.File{
+					Path: path, Data: []byte(rapid.StringN(0, 3, 9).Draw(t, "text")),
+					Mode: rapid.SampledFrom([]fs.FileMode{0o644, 0o400, 0o755}).Draw(t, "mode"),
+				}
 				files = append(files, f)
 				want[path] = fmt.Sprintf("%v %s", f.Mode, f.Data)
 			}

@@ -68,13 +68,17 @@ func TestSetPersistsAndValidatesCluster(t *testing.T) {
 		}
 	}
 	again := open(t, dir, fakeAddresses{"a": ip("10.77.1.2")}, log).desired()
-	if got := fmt.Sprint(again.cluster, again.ports); got != fmt.Sprint(want, []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}}) {
+	if got := fmt.Sprint(again.cluster, again.ports); got != fmt.Sprint(want, []portMapping{
+		{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")},
+	}) {
 		t.Errorf("kept %s", got)
 	}
-	if err := n.Attach(t.Context(), container.PodRef{UID: "a"}, "/proc/self/ns/net", "10.77.2.2"); err == nil || !strings.Contains(err.Error(), "outside the node's pod cidr 10.77.1.0/24") {
+	if err := n.Attach(t.Context(), container.PodRef{UID: "a"}, "/proc/self/ns/net", "10.77.2.2"); err == nil ||
+		!strings.Contains(err.Error(), "outside the node's pod cidr 10.77.1.0/24") {
 		t.Errorf("attached with an address of another node: %v", err)
 	}
-	if err := n.Attach(t.Context(), container.PodRef{UID: "b"}, "/proc/self/ns/net", "10.77.1.2"); err == nil || !strings.Contains(err.Error(), "now belongs to pod a") {
+	if err := n.Attach(t.Context(), container.PodRef{UID: "b"}, "/proc/self/ns/net", "10.77.1.2"); err == nil ||
+		!strings.Contains(err.Error(), "now belongs to pod a") {
 		t.Errorf("attached with another pod's address: %v", err)
 	}
 }
@@ -97,7 +101,9 @@ func TestHasCoversPodCIDRsOutsideClusterCIDR(t *testing.T) {
 }
 
 func TestCorruptFileIsLoggedAndIgnored(t *testing.T) {
-	for name, text := range map[string]string{"cut": `{"cluster`, "nonsense": `{"cluster":{"own":"10.77.1.0/30"}}`, "too large": strings.Repeat(" ", maxFile) + "{}"} {
+	for name, text := range map[string]string{
+		"cut": `{"cluster`, "nonsense": `{"cluster":{"own":"10.77.1.0/30"}}`, "too large": strings.Repeat(" ", maxFile) + "{}",
+	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			if err := os.WriteFile(filepath.Join(dir, "network"), []byte(text), 0o600); err != nil {
@@ -116,7 +122,8 @@ func TestHostPortsAreValidatedAndRemovedWithPod(t *testing.T) {
 	b := fakeAddresses{"a": ip("10.77.1.2"), "b": ip("10.77.1.3")}
 	n := open(t, t.TempDir(), b, slog.New(slog.DiscardHandler))
 	for name, ports := range map[string][]Port{
-		"no host port": {{"tcp", 0, 1}}, "no pod port": {{"tcp", 1, 0}}, "another protocol": {{"sctp", 1, 1}}, "too many": make([]Port, maxPorts+1),
+		"no host port": {{"tcp", 0, 1}}, "no pod port": {{"tcp", 1, 0}}, "another protocol": {{"sctp", 1, 1}},
+		"too many": make([]Port, maxPorts+1),
 	} {
 		if err := n.Publish("a", ports); err == nil {
 			t.Errorf("%s was accepted", name)
@@ -129,7 +136,8 @@ func TestHostPortsAreValidatedAndRemovedWithPod(t *testing.T) {
 		}
 	}
 	must(n.Publish("a", []Port{{"tcp", 80, 1}, {"udp", 80, 1}}))
-	if err := n.Publish("b", []Port{{"tcp", 81, 1}, {"udp", 80, 2}}); !errors.Is(err, ErrPortTaken) || !strings.Contains(err.Error(), "80/udp") {
+	if err := n.Publish("b", []Port{{"tcp", 81, 1}, {"udp", 80, 2}}); !errors.Is(err, ErrPortTaken) ||
+		!strings.Contains(err.Error(), "80/udp") {
 		t.Errorf("err %v, want ErrPortTaken naming 80/udp", err)
 	}
 	must(n.Publish("a", []Port{{"tcp", 80, 1}}))
@@ -238,7 +246,8 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		})
 	}
 	attaching.Wait()
-	t.Logf("attached %d pods, each in %v, %v CPU", len(pods), (time.Since(start) / time.Duration(len(pods))).Round(10*time.Microsecond), ((cpu() - spent) / time.Duration(len(pods))).Round(10*time.Microsecond))
+	t.Logf("attached %d pods, each in %v, %v CPU", len(pods), (time.Since(start) / time.Duration(len(pods))).Round(10*time.Microsecond),
+		((cpu() - spent) / time.Duration(len(pods))).Round(10*time.Microsecond))
 	pods[100].serveTCP(pods[100].ip + ":8080")
 	eventually(t, 5*time.Second, reaches(pods[3].namespace, pods[100].ip+":8080", pods[3].ip))
 	const reconciles = 10

@@ -231,7 +231,9 @@ func segment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 		s.up("eth0")
 	}
 	for i := range n {
-		h := &host{namespace: newNamespace(t), name: fmt.Sprint("n", i+1), address: fmt.Sprint("192.0.2.", i+1), log: &bytes.Buffer{}, dir: t.TempDir()}
+		h := &host{
+			namespace: newNamespace(t), name: fmt.Sprint("n", i+1), address: fmt.Sprint("192.0.2.", i+1), log: &bytes.Buffer{}, dir: t.TempDir(),
+		}
 		join(h.namespace, h.name, h.address+"/24")
 		hosts = append(hosts, h)
 		h.start()
@@ -806,7 +808,8 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.route("10.77.9.0/24", "192.0.2.2")
-	if err := h.handle.RouteAdd(&netlink.Route{Dst: ipNet(netip.MustParsePrefix("10.77.8.0/24")), Gw: net.ParseIP("192.0.2.2"), Protocol: protocol, Priority: 5}); err != nil {
+	if err := h.handle.RouteAdd(&netlink.Route{Dst: ipNet(netip.MustParsePrefix("10.77.8.0/24")),
+		Gw: net.ParseIP("192.0.2.2"), Protocol: protocol, Priority: 5}); err != nil {
 		t.Fatal(err)
 	}
 	theirs := &tableClient{ns: h.ns}
@@ -914,7 +917,8 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, 5*time.Second, func() error {
-		if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), "node far (198.51.100.7) is behind 192.0.2.2") || !strings.Contains(err.Error(), "(192.0.2.1)") {
+		if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), "node far (198.51.100.7) is behind 192.0.2.2") ||
+			!strings.Contains(err.Error(), "(192.0.2.1)") {
 			return fmt.Errorf("err %w, want it to name both nodes", err)
 		}
 		return nil
@@ -961,8 +965,10 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("5,000 nodes and 1,000 ports: set in %v, read in %v", set.Round(time.Millisecond), (time.Since(start) - set).Round(time.Millisecond))
-	if len(got.inside) != 5000 || len(got.ports) != 1000 || fmt.Sprint(got.inside) != fmt.Sprint(want.inside) || fmt.Sprint(got.ports) != fmt.Sprint(want.ports) || fmt.Sprint(got.tags) != fmt.Sprint(want.tags()) {
+	t.Logf("5,000 nodes and 1,000 ports: set in %v, read in %v",
+		set.Round(time.Millisecond), (time.Since(start) - set).Round(time.Millisecond))
+	if len(got.inside) != 5000 || len(got.ports) != 1000 || fmt.Sprint(got.inside) != fmt.Sprint(want.inside) ||
+		fmt.Sprint(got.ports) != fmt.Sprint(want.ports) || fmt.Sprint(got.tags) != fmt.Sprint(want.tags()) {
 		t.Errorf("read %d ranges, %d ports, tags %q", len(got.inside), len(got.ports), got.tags)
 	}
 }

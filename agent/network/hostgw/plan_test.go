@@ -69,7 +69,10 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "delete stale flows",
 		}},
 		"no network yet": {from: bare, want: func(w *desired) { w.cluster.Own = netip.Prefix{} }},
-		"an interface that went down and up": {see: func(s *observed) { s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.ours }) }, steps: []string{
+		"an interface that went down and up": {see: func(s *observed) {
+			s.routes = slices.DeleteFunc(s.routes,
+				func(r route) bool { return r.ours })
+		}, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0",
 		}},
 		"an interface that is down": {see: func(s *observed) {
@@ -81,46 +84,73 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		"a node that has moved": {want: func(w *desired) { w.cluster.Nodes[0].Address = ip("192.0.2.22") }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.22 eth0", "set rules",
 		}},
-		"a route through another link": {see: func(s *observed) { s.routes[3].link = "eth1" }, steps: []string{"set route 10.77.2.0/24 192.0.2.2 eth0"}},
+		"a route through another link": {
+			see: func(s *observed) { s.routes[3].link = "eth1" }, steps: []string{"set route 10.77.2.0/24 192.0.2.2 eth0"},
+		},
 		"a foreign route to the same pods": {see: func(s *observed) { s.routes[3].ours = false }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.2 eth0",
 		}},
-		"another agent of this machine": {see: func(s *observed) { s.addresses = append(s.addresses, address{"eth0", cidr("192.0.2.3/24")}) }, steps: []string{
-			"delete route 10.77.3.0/24 192.0.2.3 eth0",
-		}},
+		"another agent of this machine": {see: func(s *observed) { s.addresses = append(s.addresses, address{"eth0", cidr("192.0.2.3/24")}) },
+			steps: []string{
+				"delete route 10.77.3.0/24 192.0.2.3 eth0",
+			}},
 		"a node behind a router": {
-			want:     func(w *desired) { w.cluster.Nodes[1].Address = ip("198.51.100.7") },
-			steps:    []string{"delete route 10.77.3.0/24 192.0.2.3 eth0", "set rules"},
-			problems: []string{"node n3 (198.51.100.7) is behind 192.0.2.254, not on a network segment of this node (192.0.2.1): their pods are out of reach"},
+			want:  func(w *desired) { w.cluster.Nodes[1].Address = ip("198.51.100.7") },
+			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0", "set rules"},
+			problems: []string{
+				"node n3 (198.51.100.7) is behind 192.0.2.254, not on a network segment of this node (192.0.2.1): their pods are out of reach",
+			},
 		},
 		"many nodes behind a router": {
 			want: func(w *desired) {
 				for i := range 5 {
-					w.cluster.Nodes = append(w.cluster.Nodes, Node{fmt.Sprint("f", i), netip.AddrFrom4([4]byte{198, 51, 100, byte(i)}), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 77, byte(10 + i), 0}), 24)})
+					w.cluster.Nodes = append(w.cluster.Nodes, Node{
+						fmt.Sprint("f", i), netip.AddrFrom4([4]byte{198, 51, 100, byte(i)}),
+						netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 77, byte(10 + i), 0}), 24),
+					})
 				}
 			},
 			steps: []string{"set rules"}, problems: []string{"f2 (198.51.100.2) is behind 192.0.2.254, and 2 more nodes, not on"},
 		},
-		"own pod CIDR overlaps a local network": {from: bare, see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")}) },
+		"own pod CIDR overlaps a local network": {from: bare, see: func(s *observed) {
+			s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")})
+		},
 			problems: []string{"pod cidr 10.77.1.0/24 overlaps 10.77.0.0/16 of docker0"}},
-		"another pod CIDR overlaps a local network": {see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
-			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0"}},
-		"a bridge of an earlier agent": {see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"}},
+		"another pod CIDR overlaps a local network": {see: func(s *observed) {
+			s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")})
+		},
+			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{
+				"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0",
+			}},
+		"a bridge of an earlier agent": {
+			see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"},
+		},
 		"a bridge of an earlier agent, with a pod": {see: func(s *observed) {
 			addOldBridge(s, markOf("n0", "node 1"))
 			s.links[3].master = "muster-0"
-		}, problems: []string{"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete muster-0; nft delete table ip muster_0; ip route flush proto 77), else"}},
-		"a bridge of another cluster's node": {see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
-		"a bridge without an alias":          {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
-		"a link with the bridge's name":      {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is a veth, but"}},
-		"a bridge that is down":              {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
-		"a bridge with another address":      {see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
-		"an interface with a larger MTU":     {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
-		"no forwarding":                      {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
-		"a pod's link off the bridge":        {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
-		"a pod's link that is down":          {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a recently unclaimed link":          {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
-		"a long unclaimed link":              {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
+		}, problems: []string{
+			"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete " +
+				"muster-0; nft delete table ip muster_0; ip route flush proto 77), else",
+		}},
+		"a bridge of another cluster's node": {
+			see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{
+				"10.77.1.0/24 is in use on this machine by another agent",
+			},
+		},
+		"a bridge without an alias":     {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
+		"a link with the bridge's name": {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is a veth, but"}},
+		"a bridge that is down":         {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
+		"a bridge with another address": {
+			see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{
+				"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE",
+			},
+		},
+		"an interface with a larger MTU": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
+		"no forwarding":                  {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
+		"a pod's link off the bridge":    {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
+		"a pod's link that is down":      {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
+		"a recently unclaimed link":      {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
+		"a long unclaimed link":          {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
 		"a link like a pod's without our alias": {see: func(s *observed) {
 			s.links[3].alias, s.links[3].up, s.links[3].unclaimed = "mine", false, staleAfter
 		}},
@@ -130,10 +160,12 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		"another agent's link": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = namesOf("n2").link("a 1"), false, staleAfter
 		}},
-		"no table":                  {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
-		"an extra rule":             {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
-		"a rule of another version": {see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
-		"a missing range":           {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
+		"no table":      {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
+		"an extra rule": {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
+		"a rule of another version": {
+			see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"},
+		},
+		"a missing range": {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
 		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
 			steps: []string{"set rules"}},
 		"a UDP port": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
@@ -182,7 +214,8 @@ func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 		var nets []netip.Prefix
 		var spans []span
 		for range rapid.IntRange(0, 12).Draw(t, "networks") {
-			p, err := netip.AddrFrom4([4]byte{10, 0, byte(rapid.IntRange(0, 3).Draw(t, "c")), rapid.Byte().Draw(t, "d")}).Prefix(rapid.IntRange(22, 32).Draw(t, "bits"))
+			p, err := netip.AddrFrom4([4]byte{10, 0, byte(rapid.IntRange(0, 3).Draw(t, "c")),
+				rapid.Byte().Draw(t, "d")}).Prefix(rapid.IntRange(22, 32).Draw(t, "bits"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -243,7 +276,9 @@ func TestAliasRoundTripsAndRejectsOtherText(t *testing.T) {
 	if got, ok := parseAlias(want.String()); !ok || got != want {
 		t.Errorf("%+v, %v", got, ok)
 	}
-	for _, other := range []string{"", "muster", "muster u x 10.0.0.1", "muster u 1 10.0.0", "muster u 1 10.0.0.1 more", "Muster u 1 10.0.0.1"} {
+	for _, other := range []string{
+		"", "muster", "muster u x 10.0.0.1", "muster u 1 10.0.0", "muster u 1 10.0.0.1 more", "Muster u 1 10.0.0.1",
+	} {
 		if got, ok := parseAlias(other); ok {
 			t.Errorf("%q was parsed as %+v", other, got)
 		}
