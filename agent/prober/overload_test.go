@@ -37,7 +37,7 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	}
 	if len(unread) != 2 || !unread[0].Overloaded || unread[0].Late < 3 || unread[0].Started < 900 ||
 		unread[0].Max != 1001*time.Millisecond || unread[1].Overloaded {
-		t.Errorf("told %+v", unread)
+		t.Errorf("got %+v", unread)
 	}
 	for name, c := range map[string]struct {
 		late        int
@@ -50,7 +50,7 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 		o = overload{}
 		for range 40 {
 			if unread := second(c.late, c.lag, c.period); len(unread) != 0 {
-				t.Errorf("%s: told %+v", name, unread)
+				t.Errorf("%s: got %+v", name, unread)
 			}
 		}
 	}
@@ -113,6 +113,6 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 		t.Errorf("%d failed; %d rows were probed %d to %d times", failed, len(asked), least, most)
 	}
 	if len(unread) != 1 || !unread[0].Overloaded || unread[0].Late < 3 {
-		t.Errorf("told %+v", unread)
+		t.Errorf("got %+v", unread)
 	}
 }

@@ -39,7 +39,7 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		synctest.Wait()
 		want := spec.RestartPermit{UID: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: time.Minute}
 		if len(w.permits) != 1 || len(w.permits[0]) != 2 || w.permits[0][0] != want || w.permits[0][1].ReleaseAfter != 10*time.Minute {
-			t.Errorf("told: %+v", w.permits)
+			t.Errorf("got %+v", w.permits)
 		}
 		w.restarts <- []spec.RestartReport{{UID: "u1", Epoch: 3, Version: 5, Allowed: true, Restarted: true, Ago: time.Second, Live: true}}
 		synctest.Wait()

@@ -57,7 +57,7 @@ func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 		"10.77.1.0/24 of 10.77.0.0/16: ",
 	}
 	if got := strings.Join(told, "\n"); got != strings.Join(want, "\n") {
-		t.Errorf("told\n%s\nwant\n%s", got, strings.Join(want, "\n"))
+		t.Errorf("got\n%s\nwant\n%s", got, strings.Join(want, "\n"))
 	}
 }
 

@@ -1213,7 +1213,7 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 			l := w.link(1)
 			if got := len(said.GetAll()); ask &&
 				(got != 2 || said.GetAll()[0].GetEpoch() != 5 || !said.GetAll()[0].GetLive() || !said.GetAll()[1].GetFinal()) {
-				t.Errorf("said %v", said)
+				t.Errorf("got %v", said)
 			}
 			w.mu.Lock()
 			defer w.mu.Unlock()

@@ -85,7 +85,7 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 			said := w.usages(l)
 			if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != micro ||
 				said[0].GetAgent().MicroCpu != nil || said[0].GetAge().AsDuration() != 0 {
-				t.Fatalf("said %v", said)
+				t.Fatalf("got %v", said)
 			}
 			if u := said[0]; !slices.Equal(u.GetHandle(), []uint32{31}) || !slices.Equal(u.GetMicroCpu(), []uint64{uint64(micro) + 1}) ||
 				!slices.Equal(u.GetMemoryBytes(), []uint64{0}) {

@@ -166,7 +166,7 @@ func TestSecondSupervisorOfAPodIsRefused(t *testing.T) {
 	w.Close()
 	output, err := io.ReadAll(r)
 	if err != nil || !strings.Contains(string(output), "another process holds the pod's lock") {
-		t.Errorf("said %q, %v", output, err)
+		t.Errorf("got %q, %v", output, err)
 	}
 	if cmd.Wait() == nil {
 		t.Error("exit status 0")

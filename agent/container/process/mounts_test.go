@@ -58,9 +58,10 @@ func TestNestedMountThroughSymlinkKeepsOuterVolume(t *testing.T) {
 	inner, outer := container.Mount{Volume: "app", Target: at("run/app")}, container.Mount{Volume: "run", Target: at("var-run")}
 	for i, mounts := range [][]container.Mount{{outer, inner}, {inner, outer}} {
 		written := fmt.Sprint("by ", i, "\n")
-		b.runIn(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"), func(c *container.ContainerConfig) {
-			c.Mounts = mounts
-		})
+		b.runIn(ref, fmt.Sprint("a", i), "echo by "+fmt.Sprint(i)+" > "+at("var-run/file")+"; echo inner > "+at("var-run/app/file"),
+			func(c *container.ContainerConfig) {
+				c.Mounts = mounts
+			})
 		if got := b.runIn(ref, fmt.Sprint("b", i), "cat "+at("var-run/file")+"; ls "+at("var-run/app"), func(c *container.ContainerConfig) {
 			c.Mounts = []container.Mount{outer}
 		}); got != written {
