@@ -171,7 +171,9 @@ type traces struct {
 	c *Collector
 }
 
-func (s traces) Export(ctx context.Context, r *tracecollector.ExportTraceServiceRequest) (*tracecollector.ExportTraceServiceResponse, error) {
+func (s traces) Export(
+	ctx context.Context, r *tracecollector.ExportTraceServiceRequest,
+) (*tracecollector.ExportTraceServiceResponse, error) {
 	s.c.takeTraces(r.GetResourceSpans(), header(ctx))
 	return &tracecollector.ExportTraceServiceResponse{}, nil
 }
