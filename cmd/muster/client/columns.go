@@ -24,7 +24,7 @@ const maxColumns = 64
 // customColumn is one column of -o custom-columns.
 type customColumn struct {
 	name string
-	path *manifest.JSONPath
+	path *jsonPath
 }
 
 // parseColumns parses "NAME:.path,NAME:.path". A file has the names on its first line and the paths on its second.
@@ -46,7 +46,7 @@ func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 		if !ok || name == "" || expr == "" {
 			return nil, cli.Usagef("-o custom-columns: %q: want NAME:JSONPATH, such as NAME:.metadata.name,NODE:.spec.nodeName", part)
 		}
-		path, err := manifest.ParseJSONPath(expr)
+		path, err := parseJSONPath(expr)
 		if err != nil {
 			return nil, cli.Usagef("-o custom-columns: %q: %w", part, err)
 		}
@@ -100,7 +100,7 @@ func scalarText(v any) string {
 
 // sortItems sorts items by the value at path. Numbers and times are compared by value, and other types as text.
 // Items without a value come first.
-func sortItems(items []item, path *manifest.JSONPath) error {
+func sortItems(items []item, path *jsonPath) error {
 	keys := make([]any, len(items))
 	for n := range items {
 		object, err := genericJSON(items[n].value())

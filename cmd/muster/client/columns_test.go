@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/manifest"
 )
 
 func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
@@ -144,7 +143,7 @@ func TestCustomColumnJoinsAllMatches(t *testing.T) {
 	if want := []string{"A", "B", "C", "x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {
 		t.Errorf("%q, %v, want %q", cells, err, want)
 	}
-	if _, err := manifest.ParseJSONPath(".a["); err == nil {
+	if _, err := parseJSONPath(".a["); err == nil {
 		t.Error("half a path is none")
 	}
 }

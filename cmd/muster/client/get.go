@@ -12,7 +12,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -57,7 +56,7 @@ type getFlags struct {
 	container, kind, involved            string
 	// terms and order are the parsed forms of fields and sortBy.
 	terms []fieldTerm
-	order *manifest.JSONPath
+	order *jsonPath
 }
 
 // query builds the query for kind k from the flags. It rejects flags that do not apply to k.
@@ -147,7 +146,7 @@ func (g *getFlags) parse(p *printer) (err error) {
 		}
 	}
 	if g.sortBy != "" {
-		if g.order, err = manifest.ParseJSONPath(g.sortBy); err != nil {
+		if g.order, err = parseJSONPath(g.sortBy); err != nil {
 			return cli.Usagef("--sort-by: %w", err)
 		}
 	}

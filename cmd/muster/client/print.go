@@ -18,7 +18,6 @@ import (
 	"k8s.io/cli-runtime/pkg/printers"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/manifest"
 )
 
 // formats lists the output formats of "get". Those with "=…" take a template or, if their name ends in "file", its file name.
@@ -34,7 +33,7 @@ type printer struct {
 	format string
 
 	yaml     printers.YAMLPrinter // separates the documents of a watch
-	path     *manifest.JSONPath
+	path     *jsonPath
 	template *printers.GoTemplatePrinter
 	custom   []customColumn
 
@@ -73,7 +72,7 @@ func newPrinter(out io.Writer, output string) (*printer, error) {
 	var err error
 	switch p.format {
 	case "jsonpath", "jsonpath-as-json":
-		p.path, err = manifest.ParseJSONPath(text)
+		p.path, err = parseJSONPath(text)
 	case "go-template", "template":
 		p.template, err = printers.NewGoTemplatePrinter([]byte(text))
 	case "custom-columns":

@@ -87,7 +87,7 @@ func (w *waitSpec) parse() error {
 		return nil
 	case "jsonpath":
 		expr, want, anyValue := cutJSONPath(rest)
-		path, err := manifest.ParseJSONPath(expr)
+		path, err := parseJSONPath(expr)
 		if err != nil {
 			return cli.Usagef("--for=%s: %w", w.forWhat, err)
 		}

@@ -1,4 +1,4 @@
-package manifest
+package client
 
 import (
 	"encoding/json"
@@ -24,7 +24,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		{`{.items[*].c[?(@.t=="Ready")].s}`, "True", []any{"True"}},
 		{"{.items[0].missing.deeper}", "", nil},
 	} {
-		p, err := ParseJSONPath(c.template)
+		p, err := parseJSONPath(c.template)
 		if err != nil {
 			t.Errorf("%s: %v", c.template, err)
 			continue
@@ -38,7 +38,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 			t.Errorf("%s finds %v, %v", c.template, d, err)
 		}
 	}
-	p, err := ParseJSONPath(`{range .items[*]}{.name}={.n}{"\n"}{end}`)
+	p, err := parseJSONPath(`{range .items[*]}{.name}={.n}{"\n"}{end}`)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,8 +47,8 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		t.Errorf("range prints %q, %v", b.String(), err)
 	}
 	for _, bad := range []string{"", "{.a", "{.a[}"} {
-		if _, err := ParseJSONPath(bad); err == nil {
-			t.Errorf("ParseJSONPath(%q) gives no error", bad)
+		if _, err := parseJSONPath(bad); err == nil {
+			t.Errorf("parseJSONPath(%q) gives no error", bad)
 		}
 	}
 }

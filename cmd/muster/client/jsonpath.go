@@ -1,0 +1,68 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/cli-runtime/pkg/printers"
+	kjson "sigs.k8s.io/json"
+)
+
+// jsonPath is a template in kubectl's syntax, such as {.items[*].metadata.name}.
+type jsonPath struct {
+	printer *printers.JSONPathPrinter
+}
+
+// parseJSONPath parses a template. A template without braces is a single path, whose leading dot is optional.
+func parseJSONPath(template string) (*jsonPath, error) {
+	if template == "" {
+		return nil, fmt.Errorf("the jsonpath is empty")
+	}
+	if !strings.Contains(template, "{") {
+		if !strings.HasPrefix(template, ".") && !strings.HasPrefix(template, "[") && !strings.HasPrefix(template, "$") {
+			template = "." + template
+		}
+		template = "{" + template + "}"
+	}
+	p, err := printers.NewJSONPathPrinter(template)
+	if err != nil {
+		return nil, fmt.Errorf("jsonpath %s: %w", template, err)
+	}
+	p.AllowMissingKeys(true)
+	return &jsonPath{p}, nil
+}
+
+// Print applies the template to a JSON object. If asJSON is set, it prints the results as JSON lists.
+func (p *jsonPath) Print(w io.Writer, text []byte, asJSON bool) error {
+	var object unstructured.Unstructured
+	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &object.Object); err != nil {
+		return err
+	}
+	p.printer.EnableJSONOutput(asJSON)
+	if err := p.printer.PrintObj(&object, w); err != nil {
+		// The rest of the printer's error is a dump of the object, which may be a Secret.
+		message, _, _ := strings.Cut(err.Error(), ". Printing more information")
+		return errors.New(message)
+	}
+	return nil
+}
+
+// Find returns the values that the template selects in v. A missing key selects nothing and is not an error.
+func (p *jsonPath) Find(v any) ([]any, error) {
+	results, err := p.printer.FindResults(v)
+	if err != nil {
+		return nil, err
+	}
+	var found []any
+	for _, r := range results {
+		for _, value := range r {
+			if value.IsValid() && value.CanInterface() {
+				found = append(found, value.Interface())
+			}
+		}
+	}
+	return found, nil
+}
