@@ -64,7 +64,7 @@ func (p *printer) customRows(items []item, options printers.PrintOptions) error 
 		fmt.Fprintln(p.table, strings.Join(each(p.custom, func(c customColumn) string { return c.name }), "\t"))
 	}
 	for _, i := range items {
-		object, err := genericJSON(i.value())
+		object, err := genericJSON(p.valueOf(i))
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -133,7 +134,7 @@ func TestWatchOnlyOmitsInitialList(t *testing.T) {
 
 func TestCustomColumnJoinsAllMatches(t *testing.T) {
 	var out strings.Builder
-	p, err := newPrinter(&out, "custom-columns=A:.a[*],B:.b,C:.c")
+	p, err := newPrinter(cli.Env{Stdout: &out}, "custom-columns=A:.a[*],B:.b,C:.c")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -64,7 +64,7 @@ of the live and the applied objects as arguments, and determines the exit status
 
 // comparison is the YAML of an object before and after an apply. live is empty for a new object.
 type comparison struct {
-	// name has the form KIND.NAMESPACE.NAME.
+	// name has the form KIND.NAMESPACE.NAME, or KIND.NAME for a cluster-wide object.
 	name          string
 	live, applied []byte
 }
@@ -130,12 +130,15 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if r.err == nil {
 		out.applied, r.err = yaml.Marshal(after)
 	}
-	out.name = strings.Join([]string{x.kind.title, x.namespace, x.name}, ".")
+	out.name = x.kind.title + "." + strings.TrimPrefix(x.namespace+"."+x.name, ".")
 	return r
 }
 
 // userFields returns an object as generic JSON without its server-set fields.
 func userFields(value any) (any, error) {
+	if u, ok := value.(unreadable); ok {
+		return nil, u.explain() // an approximation could hide a difference
+	}
 	object, err := genericJSON(value)
 	if err != nil {
 		return nil, err

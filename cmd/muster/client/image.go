@@ -106,7 +106,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 		if cmd.Flags().Changed("node") && len(nodes) == 0 { // an unset shell variable must not mean all nodes
 			return cli.Usagef("--node: must not be empty")
 		}
-		p, err := newPrinter(o.env.Stdout, o.output)
+		p, err := newPrinter(o.env, o.output)
 		if err != nil {
 			return err
 		}

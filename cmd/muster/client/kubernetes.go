@@ -4,6 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
@@ -12,27 +15,59 @@ import (
 
 // This file converts API messages to their Kubernetes form, through internal/wire and internal/manifest.
 
-// unreadable replaces a message that cannot be converted. It returns the error when it is marshaled.
-type unreadable struct{ err error }
+// unreadable replaces a message that cannot be converted exactly. Marshaling it fails unless it has an approximation.
+type unreadable struct {
+	err error
+	// approximation is the object with defaults instead of its unknown enum values. It may be nil.
+	approximation manifest.JSON
+}
+
+func (u unreadable) explain() error {
+	return fmt.Errorf("%w: the coordinator may be newer than this client", u.err)
+}
 
 func (u unreadable) MarshalJSON() ([]byte, error) {
-	return nil, fmt.Errorf("%w: the coordinator may be newer than this client", u.err)
+	if u.approximation == nil {
+		return nil, u.explain()
+	}
+	return json.Marshal(u.approximation)
 }
 
 // kubernetesValue returns an object as "-o json" prints it.
 func kubernetesValue(k *kind.Kind, pb kind.Message) any {
 	value, err := k.Encode(pb)
-	if err != nil {
-		return unreadable{err}
+	if err == nil {
+		return value
 	}
-	return value
+	known := proto.CloneOf(pb)
+	clearUnknownEnums(known.ProtoReflect())
+	value, _ = k.Encode(known) // nil if a cleared field has no default
+	return unreadable{err, value}
+}
+
+// clearUnknownEnums clears the enum fields of m and its nested messages that have a value unknown to this client.
+func clearUnknownEnums(m protoreflect.Message) {
+	for f, value := range m.Range {
+		switch v := value.Interface().(type) {
+		case protoreflect.EnumNumber:
+			if f.Enum().Values().ByNumber(v) == nil {
+				m.Clear(f)
+			}
+		case protoreflect.Message:
+			clearUnknownEnums(v)
+		case protoreflect.List:
+			for i := 0; f.Message() != nil && i < v.Len(); i++ {
+				clearUnknownEnums(v.Get(i).Message())
+			}
+		}
+	}
 }
 
 func terminatedValue(pb *musterv1.ContainerTerminated) any {
 	state := &musterv1.ContainerState{State: &musterv1.ContainerState_Terminated{Terminated: pb}}
 	status, err := wire.PodStatusFromProto(&musterv1.PodStatus{Containers: []*musterv1.ContainerStatus{{State: state}}})
 	if err != nil {
-		return unreadable{err}
+		return unreadable{err: err}
 	}
 	return manifest.EncodeTerminated(status.Containers[0].State.Terminated)
 }

@@ -2,10 +2,12 @@ package client
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -141,5 +143,29 @@ func TestPodManifestRoundTrips(t *testing.T) {
 	}
 	if diff := cmp.Diff(applied.Spec, decode(text).Spec); diff != "" {
 		t.Errorf("printed and applied again (-first +again):\n%s\n%s", diff, text)
+	}
+}
+
+func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {
+	f, pod := aCluster(), webPod("newer", "n1", true)
+	pod.Status.Phase, pod.Spec.Tolerations = 99, []*musterv1.Toleration{{Key: "gpu", Effect: 99}}
+	f.setPod(pod)
+	got := newShell(t, f).run("get", "pods", "-o", "jsonpath={.items[*].metadata.name}")
+	if got.status != 0 || got.stdout != "newer web web2" || !strings.Contains(got.stderr, "pod/newer: warning: spec.tolerations[0].effect") {
+		t.Errorf("got %+v, want all pods and a warning", got)
+	}
+}
+
+// No cluster-wide kind has a manifest yet, so this test treats pods as one.
+func TestClusterWideObjectHasNoNamespace(t *testing.T) {
+	podKind.namespaced = false
+	defer func() { podKind.namespaced = true }()
+	const text = "{apiVersion: v1, kind: Pod, metadata: {name: p, namespace: a}, spec: {containers: [{name: c, command: [x]}]}}"
+	s := newShell(t, newFake())
+	if got := s.runWith(text, "diff", "-n", "b", "-f", "-"); !strings.Contains(got.stdout, "applied/Pod.p\n") {
+		t.Errorf("diff: got %+v, want the header applied/Pod.p", got)
+	}
+	if got := s.runWith(text, "delete", "-n", "b", "-f", "-"); !strings.HasPrefix(got.stderr, `pod "p" not found:`) {
+		t.Errorf("delete: got %+v, want an error without a namespace", got)
 	}
 }

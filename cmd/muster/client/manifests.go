@@ -131,7 +131,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			}
 			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, oneLine(line))
 		}
-		namespace, err := o.inNamespace(f.Namespace)
+		namespace, err := o.namespaceOf(&f)
 		if err != nil {
 			fmt.Fprintf(o.env.Stderr, "%s: %v\n", ref, err)
 		}
@@ -163,7 +163,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		return nil, false, err
 	}
 	for _, f := range found {
-		namespace, nerr := o.inNamespace(f.Namespace)
+		namespace, nerr := o.namespaceOf(&f)
 		k, kerr := kindOf(f.Kind)
 		switch {
 		case f.Kind == "Namespace" && f.Name != "":
@@ -175,7 +175,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil:
-			fmt.Fprintf(o.env.Stderr, "%s: the document needs a known kind and a name", f.Source)
+			fmt.Fprintf(o.env.Stderr, "%s: the document needs a known kind and a name\n", f.Source)
 			bad = true
 		case nerr != nil:
 			fmt.Fprintf(o.env.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)
@@ -187,8 +187,12 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 	return targets, bad, nil
 }
 
-// inNamespace returns the namespace for an object whose manifest specifies own. It fails if own conflicts with -n.
-func (o *options) inNamespace(own string) (string, error) {
+// namespaceOf returns the namespace of a decoded object, or "" if its kind is cluster-wide. It fails if the manifest conflicts with -n.
+func (o *options) namespaceOf(f *manifest.Object) (string, error) {
+	if k, err := kindOf(f.Kind); err == nil && !k.namespaced {
+		return "", nil
+	}
+	own := f.Namespace
 	switch {
 	case own == "":
 		return o.namespace, nil

@@ -69,7 +69,7 @@ func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 		if name != "" && !slices.Contains(formats, name) && !slices.Contains(formats, name+"=…") {
 			return cli.Usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
 		}
-		if o.printer, err = newPrinter(o.env.Stdout, o.output); err != nil || check == nil {
+		if o.printer, err = newPrinter(o.env, o.output); err != nil || check == nil {
 			return err
 		}
 		return check(c, args)

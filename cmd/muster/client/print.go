@@ -13,7 +13,6 @@ import (
 
 	"github.com/liggitt/tabwriter"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/cli-runtime/pkg/printers"
 
@@ -28,7 +27,7 @@ var formats = []string{
 
 // printer writes objects in one output format, mostly with kubectl's printers.
 type printer struct {
-	out io.Writer
+	out, warnings io.Writer
 	// format is the name of the format, without a "-file" suffix.
 	format string
 
@@ -45,10 +44,10 @@ type printer struct {
 }
 
 // newPrinter parses the value of -o.
-func newPrinter(out io.Writer, output string) (*printer, error) {
+func newPrinter(env cli.Env, output string) (*printer, error) {
 	name, text, hasValue := strings.Cut(output, "=")
 	format, fromFile := strings.CutSuffix(name, "file")
-	p := &printer{out: out, format: cmp.Or(strings.TrimSuffix(format, "-"), "table")}
+	p := &printer{out: env.Stdout, warnings: env.Stderr, format: cmp.Or(strings.TrimSuffix(format, "-"), "table")}
 	switch takesValue := slices.Contains(formats, name+"=…"); {
 	case hasValue && !takesValue:
 		return nil, cli.Usagef("-o %s: want -o %s, which takes no value", output, name)
@@ -99,9 +98,18 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 		}
 		return nil
 	case bare && len(items) == 1:
-		return p.value(items[0].value())
+		return p.value(p.valueOf(items[0]))
 	}
-	return p.value(listValue(valuesOf(items, func(i item) any { return i.value() }), revision))
+	return p.value(listValue(valuesOf(items, p.valueOf), revision))
+}
+
+// valueOf returns the value of an item, and prints a warning if the value is only an approximation.
+func (p *printer) valueOf(i item) any {
+	v := i.value()
+	if u, ok := v.(unreadable); ok && u.approximation != nil {
+		fmt.Fprintf(p.warnings, "%s: warning: %s; showing defaults instead\n", i.ref(), oneLine(u.explain().Error()))
+	}
+	return v
 }
 
 // listValue wraps values in a Kubernetes List.
@@ -185,15 +193,10 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 		t.ColumnDefinitions = append(t.ColumnDefinitions, column)
 	}
 	for _, i := range items {
-		var meta unstructured.Unstructured
-		if options.ShowLabels || len(options.ColumnLabels) > 0 {
-			object, err := genericJSON(i.value())
-			if err != nil {
-				return err
-			}
-			meta.Object, _ = object.(map[string]any)
+		meta := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Namespace: i.namespace}}
+		if i.object != nil {
+			meta.Labels = i.object.GetMeta().GetLabels()
 		}
-		meta.SetNamespace(i.namespace)
 		cells := each(i.cells, func(cell string) any { return oneLine(cell) })
 		if p.withKind && cells[0] == i.name {
 			cells[0] = i.ref()
