@@ -59,6 +59,14 @@ func (r *resource) key(n spec.ObjectName) store.Key {
 	return store.Key{Family: r.family(), Namespace: r.namespace(n.Namespace), Name: n.Name}
 }
 
+// describe names an object for an error message, such as "pod default/web" or "node n1".
+func (r *resource) describe(n spec.ObjectName) string {
+	if !r.kind.Namespaced {
+		return r.kind.Singular() + " " + n.Name
+	}
+	return r.kind.Singular() + " " + n.String()
+}
+
 // toProto returns an object as clients see it. revision is that of the object's record.
 func (r *resource) toProto(v *store.View, object spec.Object, revision int64) (pb kind.Message) {
 	if r.withStatus != nil {
@@ -79,7 +87,7 @@ func (r *resource) get(_ context.Context, req kind.Request) (resp kind.Response,
 	v := r.deps.Cache.View()
 	object, revision, ok := store.Get[spec.Object](v, r.key(name))
 	if !ok {
-		return resp, notFound(r.kind.Singular(), name)
+		return resp, fmt.Errorf("%s: %w", r.describe(name), store.ErrNotFound)
 	}
 	return kind.Response{Object: r.toProto(v, object, revision)}, nil
 }
@@ -149,10 +157,10 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 // admit converts an object from a client, clears its server-set fields, applies defaults and validates it.
 func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string, err error) {
 	if pb == nil {
-		return nil, nil, invalid(r.kind.Singular(), "required")
+		return nil, nil, invalid(r.kind.ObjectField(), "required")
 	}
 	if object, err = r.kind.FromProto(pb); err != nil {
-		return nil, nil, invalid(r.kind.Singular(), err.Error())
+		return nil, nil, invalid(r.kind.ObjectField(), err.Error())
 	}
 	m := object.ObjectMeta()
 	*m = spec.Meta{Namespace: r.namespace(m.Namespace), Name: m.Name, UID: m.UID, Labels: m.Labels, Annotations: m.Annotations}
@@ -186,7 +194,7 @@ func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Obj
 	}
 	revision, err := r.write(ctx, object, 0, req.ValidateOnly)
 	if errors.Is(err, store.ErrConflict) {
-		err = fmt.Errorf("%s %s: %w", r.kind.Singular(), m.Key(), ErrExists)
+		err = fmt.Errorf("%s: %w", r.describe(m.Key()), ErrExists)
 	}
 	if err == nil {
 		r.respond(req, nil, object, revision, &resp)
@@ -208,7 +216,7 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 	case err != nil:
 		return resp, err
 	case old.ObjectMeta().Deleting():
-		return resp, fmt.Errorf("%s %s: %w", r.kind.Singular(), m.Key(), ErrDeleting)
+		return resp, fmt.Errorf("%s: %w", r.describe(m.Key()), ErrDeleting)
 	}
 	if err := checkRevision(r.key(m.Key()), req.Object.GetMeta().GetRevision(), revision); err != nil {
 		return resp, err
@@ -265,9 +273,9 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 	case err != nil:
 		return nil, 0, err
 	case object == nil:
-		return nil, 0, notFound(r.kind.Singular(), name)
+		return nil, 0, fmt.Errorf("%s: %w", r.describe(name), store.ErrNotFound)
 	case uid != "" && uid != object.ObjectMeta().UID:
-		return nil, 0, fmt.Errorf("%s %s: uid is %s, not %s: %w", r.kind.Singular(), name, object.ObjectMeta().UID, uid, store.ErrConflict)
+		return nil, 0, fmt.Errorf("%s: uid is %s, not %s: %w", r.describe(name), object.ObjectMeta().UID, uid, store.ErrConflict)
 	}
 	return object, revision, nil
 }

@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -263,4 +266,22 @@ func TestAPodIsExplainedNodeByNode(t *testing.T) {
 	}
 	_, err = c.ExplainPod(t.Context(), &musterv1.ExplainPodRequest{Name: "gone"})
 	wantStatus(t, "no pod", err, codes.NotFound, "NOT_FOUND")
+}
+
+func TestErrorsAboutClusterWideObjectsHaveNoNamespace(t *testing.T) {
+	w := serve(t)
+	r := &resource{API: New(Config{}, Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}), kind: kind.Node}
+	req := kind.Request{Name: "a", Object: kind.Node.NewMessage(spec.ObjectName{Name: "a"})}
+	for verb, handle := range map[string]kind.Handler{"get": r.get, "update": r.update, "delete": r.delete} {
+		if _, err := handle(t.Context(), req); !strings.HasPrefix(fmt.Sprint(err), "node a: ") {
+			t.Errorf("%s: got %v, want an error about node a", verb, err)
+		}
+	}
+}
+
+func TestMissingObjectErrorNamesTheRequestField(t *testing.T) {
+	_, err := serve(t).budgets.CreatePodDisruptionBudget(t.Context(), &musterv1.CreatePodDisruptionBudgetRequest{})
+	if got := violations(err); !slices.Equal(got, []string{"pod_disruption_budget"}) {
+		t.Errorf("invalid fields %q, want pod_disruption_budget", got)
+	}
 }

@@ -36,6 +36,9 @@ func (k *Kind) FullMethod(v Verb) string {
 	return "/" + string(m.Parent().FullName()) + "/" + string(m.Name())
 }
 
+// ObjectField returns the name of the field that contains the object in requests and responses, such as "config_map".
+func (k *Kind) ObjectField() string { return k.method(Get).Output().Fields().Get(0).TextName() }
+
 func (k *Kind) service() protoreflect.ServiceDescriptor {
 	return k.message.ProtoReflect().Descriptor().ParentFile().Services().ByName(protoreflect.Name(k.Name + "Service"))
 }
