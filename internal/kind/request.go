@@ -2,6 +2,8 @@ package kind
 
 import (
 	"reflect"
+	"slices"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -42,22 +44,35 @@ type Response struct {
 	Type          musterv1.ChangeType `proto:"type"`
 }
 
+// fieldIndexes caches the results of fieldIndex by field descriptor. A watch needs them for every message.
+var fieldIndexes sync.Map
+
 // structField returns the field of a *Request or *Response that corresponds to f, or the zero Value.
-// Object fields are named after their kind, so they are recognized by having a meta field.
 func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
 	v := reflect.ValueOf(r).Elem()
-	if f.Message() != nil && f.Message().Fields().ByName("meta") != nil {
-		if f.IsList() {
-			return v.FieldByName("Objects")
-		}
-		return v.FieldByName("Object")
+	index, ok := fieldIndexes.Load(f)
+	if !ok {
+		index = fieldIndex(v.Type(), f)
+		fieldIndexes.Store(f, index)
 	}
-	for field, value := range v.Fields() {
-		if field.Tag.Get("proto") == string(f.Name()) {
-			return value
-		}
+	if index == -1 {
+		return reflect.Value{}
 	}
-	return reflect.Value{}
+	return v.Field(index.(int))
+}
+
+// fieldIndex returns the index of the field in t that corresponds to f, or -1.
+// Object fields are named after their kind, so they are recognized by having a meta field.
+func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
+	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
+		switch {
+		case f.Message() == nil || f.Message().Fields().ByName("meta") == nil:
+			return field.Tag.Get("proto") == f.TextName()
+		case f.IsList():
+			return field.Name == "Objects"
+		}
+		return field.Name == "Object"
+	})
 }
 
 func newMessage(d protoreflect.MessageDescriptor) proto.Message {
