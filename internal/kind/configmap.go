@@ -50,5 +50,5 @@ func checkOverwrite(unreadable string, values int) []spec.FieldError {
 		return nil
 	}
 	return []spec.FieldError{{Path: "data", Kind: spec.Required, Message: "the stored data can't be read (" + unreadable +
-		") and is not overwritten with nothing: apply the object with its data, or delete it first"}}
+		") and an empty update would destroy it: apply the object with its data, or delete it first"}}
 }

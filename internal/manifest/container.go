@@ -56,11 +56,15 @@ func mapContainerSecurity(m *Mapper, s *spec.ContainerSecurity) {
 	m.Field("readOnlyRootFilesystem", &s.ReadOnlyRootFilesystem)
 	m.Field("allowPrivilegeEscalation", &s.AllowPrivilegeEscalation)
 	mapSeccomp(m, &s.Seccomp)
-	for field, names := range map[string]*[]string{"add": &s.AddCapabilities, "drop": &s.DropCapabilities} {
-		if given := *names; m.Object("capabilities").Field(field, &given) {
-			for _, name := range given {
-				*names = append(*names, strings.ToUpper(name)) // containerd and CRI-O also accept lower case
-			}
+	mapCapabilities(m.Object("capabilities"), "add", &s.AddCapabilities)
+	mapCapabilities(m.Object("capabilities"), "drop", &s.DropCapabilities)
+}
+
+// mapCapabilities maps a list of capability names. Like containerd and CRI-O, it also accepts lower case.
+func mapCapabilities(m *Mapper, field string, names *[]string) {
+	if given := *names; m.Field(field, &given) {
+		for _, name := range given {
+			*names = append(*names, strings.ToUpper(name))
 		}
 	}
 }

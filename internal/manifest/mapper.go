@@ -127,6 +127,7 @@ func (m *Mapper) Ignore(names string) {
 }
 
 // emit adds fields to the output unless they are set already. It does nothing when decoding.
+// After a call of Field, it therefore supplies the value to print in place of an omitted zero value.
 func (m *Mapper) emit(fields JSON) {
 	if !m.encoding() {
 		return

@@ -9,6 +9,7 @@ func mapPod(m *Mapper, p *spec.Pod) {
 
 func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("restartPolicy", &s.RestartPolicy)
+	m.emit(JSON{"restartPolicy": spec.RestartAlways})
 	m.Field("hostname", &s.Hostname)
 	m.Field("hostnameOverride", &s.HostnameOverride)
 	m.Field("hostNetwork", &s.HostNetwork)
@@ -20,6 +21,7 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	if enable := !s.DisableServiceLinks; m.Field("enableServiceLinks", &enable) {
 		s.DisableServiceLinks = !enable
 	}
+	m.emit(JSON{"enableServiceLinks": false}) // Field omits false, but the default is true
 	List(m, "imagePullSecrets", &s.ImagePullSecrets, func(m *Mapper, name *string) { m.Field("name", name) })
 	List(m, "readinessGates", &s.ReadinessGates, func(m *Mapper, gate *string) { m.Field("conditionType", gate) })
 	mapPodSecurity(m.Object("securityContext"), &s.Security)
@@ -34,7 +36,6 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	List(m, "initContainers", &s.InitContainers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, true) })
 	List(m, "containers", &s.Containers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, false) })
 	m.Ignore("automountServiceAccountToken preemptionPolicy priorityClassName schedulerName serviceAccount serviceAccountName")
-	m.emit(JSON{"restartPolicy": spec.RestartAlways, "enableServiceLinks": false})
 }
 
 func mapDNSConfig(m *Mapper, c *spec.DNSConfig) {

@@ -93,7 +93,7 @@ func (c Codec) Encode(v any) ([]byte, error) {
 			}
 		}
 	}
-	return nil, fmt.Errorf("a %T is no record", v)
+	return nil, fmt.Errorf("type %T cannot be stored", v)
 }
 
 // Decode is the inverse of Encode.

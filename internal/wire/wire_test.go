@@ -130,7 +130,7 @@ func TestUndecryptableSecretDecodesWithoutData(t *testing.T) {
 }
 
 func TestCodecRejectsUnknownTypesAndBadInput(t *testing.T) {
-	if _, err := (Codec{}).Encode(3); err == nil || err.Error() != "a int is no record" {
+	if _, err := (Codec{}).Encode(3); err == nil || err.Error() != "type int cannot be stored" {
 		t.Errorf("Encode(3): %v", err)
 	}
 	if _, err := (Codec{}).Encode(spec.Pod{}); err == nil {
