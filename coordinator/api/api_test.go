@@ -109,7 +109,9 @@ func (w *fixture) Ask(ctx context.Context, _ string, ask *agentv1.Ask, receive f
 	return nil
 }
 
-func (w *fixture) Exec(ctx context.Context, _ string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+func (w *fixture) Exec(
+	ctx context.Context, _ string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
+) error {
 	w.asked = ask
 	return w.command(ctx, input, receive)
 }
@@ -183,7 +185,8 @@ func serve(t *testing.T) *fixture {
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
 	server := grpc.NewServer(grpc.UnaryInterceptor(UnaryErrors(w.log)), grpc.StreamInterceptor(StreamErrors(w.log)))
 	New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
-		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints, Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
+		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
+		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
 		Log:         w.log, Now: time.Now,
@@ -195,8 +198,10 @@ func serve(t *testing.T) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.pods, w.nodes, w.deployments = musterv1.NewPodServiceClient(conn), musterv1.NewNodeServiceClient(conn), musterv1.NewDeploymentServiceClient(conn)
-	w.events, w.probe, w.cluster = musterv1.NewEventServiceClient(conn), musterv1.NewProbeServiceClient(conn), musterv1.NewClusterServiceClient(conn)
+	w.pods, w.nodes, w.deployments = musterv1.NewPodServiceClient(conn), musterv1.NewNodeServiceClient(conn),
+		musterv1.NewDeploymentServiceClient(conn)
+	w.events, w.probe, w.cluster = musterv1.NewEventServiceClient(conn),
+		musterv1.NewProbeServiceClient(conn), musterv1.NewClusterServiceClient(conn)
 	w.budgets = musterv1.NewPodDisruptionBudgetServiceClient(conn)
 	w.usages, w.conn = musterv1.NewUsageServiceClient(conn), conn
 	t.Cleanup(func() {
@@ -287,17 +292,17 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	// A pod that is equal after defaulting is unchanged.
 	u, err := w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: pod("a")})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || u.GetPod().GetMeta().GetRevision() != m.GetRevision() {
-		t.Errorf("the same again: %v, %v", u, err)
+		t.Errorf("identical update: %v, %v", u, err)
 	}
 	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // includes the status
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
-		t.Errorf("as it was read: %v, %v", u, err)
+		t.Errorf("update with the object as read: %v, %v", u, err)
 	}
 	changed := pod("a")
 	changed.Meta.Labels = map[string]string{"app": "web"}
 	dry, err := w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed, ValidateOnly: true})
 	if err != nil || dry.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED {
-		t.Errorf("only validated: %v, %v", dry, err)
+		t.Errorf("dry run: %v, %v", dry, err)
 	}
 	if now, _ := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"}); len(now.GetPod().GetMeta().GetLabels()) != 0 {
 		t.Error("the dry run stored the pod")
@@ -335,17 +340,18 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		return r.GetPod()
 	}
 	first := del(20*time.Second, false)
-	if g := del(5*time.Second, false).GetMeta(); g.GetDeleteGrace().AsDuration() != 5*time.Second || !proto.Equal(g.GetDeleteTime(), first.GetMeta().GetDeleteTime()) {
-		t.Errorf("shortened to %v", g)
+	if g := del(5*time.Second, false).GetMeta(); g.GetDeleteGrace().AsDuration() != 5*time.Second ||
+		!proto.Equal(g.GetDeleteTime(), first.GetMeta().GetDeleteTime()) {
+		t.Errorf("after shortening the grace period: %v", g)
 	}
 	if g := del(time.Hour, false).GetMeta().GetDeleteGrace().AsDuration(); g != 5*time.Second {
-		t.Errorf("prolonged to %v", g)
+		t.Errorf("the grace period was extended to %v", g)
 	}
 	if len(w.forgotten) != 0 {
 		t.Error("Forget was called without allow_second_copy")
 	}
 	if del(0, true); len(w.forgotten) != 1 || w.forgotten[0].Name != "a" {
-		t.Errorf("forgotten %v", w.forgotten)
+		t.Errorf("Forget was called for %v, want pod a", w.forgotten)
 	}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed})
 	wantStatus(t, "changed during deletion", err, codes.FailedPrecondition, "DELETING")
@@ -377,7 +383,7 @@ func TestMissingObjectIsNotFoundUnlessAllowMissing(t *testing.T) {
 
 	r, err := w.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: pod("a"), ValidateOnly: true})
 	if err != nil || r.GetPod().GetSpec().GetRestartPolicy() == 0 {
-		t.Errorf("only validated: %v, %v", r, err)
+		t.Errorf("dry run: %v, %v", r, err)
 	}
 	if w.cache.View().Len(store.Pods) != 0 {
 		t.Error("the dry run stored the pod")
@@ -469,7 +475,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 		return u.GetResult(), u.GetDeployment().GetMeta().GetGeneration()
 	}
 	if got, gen := update(deployment("d", 2), false); got != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || gen != 1 {
-		t.Errorf("the same again: %v, generation %d", got, gen)
+		t.Errorf("identical update: %v, generation %d", got, gen)
 	}
 	if got, gen := update(deployment("d", 3), false); got != musterv1.WriteResult_WRITE_RESULT_CONFIGURED || gen != 2 {
 		t.Errorf("scaled: %v, generation %d", got, gen)
@@ -484,7 +490,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 		t.Fatalf("%v, %v", got, err)
 	}
 	if res, _ := update(got.GetDeployment(), false); res != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
-		t.Errorf("as it was read: %v", res)
+		t.Errorf("update with the object as read: %v", res)
 	}
 	_, err = w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "d", Uid: "another"})
 	wantStatus(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
@@ -554,7 +560,9 @@ func TestListIsSortedAndPaged(t *testing.T) {
 		w.put(store.Key{Family: store.Events, Namespace: ns, Name: p.Meta.Name}, &spec.Event{
 			Meta: spec.Meta{Namespace: ns, Name: p.Meta.Name}, LastTime: time.Unix(int64(100-i), 0),
 		})
-		w.put(store.Key{Family: store.Failovers, Name: fmt.Sprint(i)}, &spec.Failover{ID: fmt.Sprint(i), Class: spec.Fast, Time: time.Unix(int64(i), 0)})
+		w.put(store.Key{Family: store.Failovers, Name: fmt.Sprint(i)}, &spec.Failover{
+			ID: fmt.Sprint(i), Class: spec.Fast, Time: time.Unix(int64(i), 0),
+		})
 		want = append(want, ns+"\x00"+p.Meta.Name)
 	}
 	slices.Sort(want)
@@ -677,13 +685,14 @@ func TestWatchSendsExistingObjectsThenChanges(t *testing.T) {
 	w.create("b")
 	want("ADDED b")
 	if _, err := w.store.Commit(ctx, store.Txn{Then: []store.Write{
-		{Key: store.PodKey(spec.ObjectName{Namespace: "default", Name: "a"})}, {Key: store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"})},
+		{Key: store.PodKey(spec.ObjectName{Namespace: "default", Name: "a"})},
+		{Key: store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"})},
 	}}); err != nil {
 		t.Fatal(err)
 	}
 	gone := want("DELETED a on n1")
 	if synced >= bound || bound >= gone {
-		t.Errorf("revisions %d, %d, %d do not rise", synced, bound, gone)
+		t.Errorf("revisions %d, %d, %d do not increase", synced, bound, gone)
 	}
 	// A resumed watch sends only the changes after its revision.
 	if s, err = w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{Revision: bound}); err != nil {
@@ -757,7 +766,9 @@ func TestAVerdictOnANodeChangesItsPods(t *testing.T) {
 	a := w.create("a")
 	epoch := w.bind(a, "n1")
 	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.ReportedStatus{
-		UID: a.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}}},
+		UID: a.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
+			Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}},
+		},
 	})
 	s, err := w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{})
 	if err != nil {
@@ -779,7 +790,9 @@ func TestWatchResumedWithinBatchMissesNothing(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		p := w.create(name)
 		both.Then = append(both.Then, store.Write{
-			Key: store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}), Value: &spec.Binding{UID: p.GetMeta().GetUid(), Node: "n1", Class: spec.Fast},
+			Key: store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}), Value: &spec.Binding{
+				UID: p.GetMeta().GetUid(), Node: "n1", Class: spec.Fast,
+			},
 		})
 	}
 	s, err := w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{})
@@ -871,12 +884,13 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		t.Errorf("%v, %v", u, err)
 	}
 	// Unchanged labels of the agent are not stored with the user's labels.
-	if stored, _, _ := store.Get[*spec.Node](w.cache.View(), store.Key{Family: store.Nodes, Name: "n1"}); len(stored.Labels) != 1 || stored.Labels["zone"] != "b" {
+	if stored, _, _ := store.Get[*spec.Node](w.cache.View(), store.Key{Family: store.Nodes, Name: "n1"}); len(stored.Labels) != 1 ||
+		stored.Labels["zone"] != "b" {
 		t.Errorf("stored labels %v", stored.Labels)
 	}
 	again, err := w.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: u.GetNode()})
 	if err != nil || again.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
-		t.Errorf("as it was read: %v, %v", again, err)
+		t.Errorf("update with the object as read: %v, %v", again, err)
 	}
 	_, err = w.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: got.GetNode()})
 	wantStatus(t, "from an old revision", err, codes.Aborted, "REVISION_CONFLICT")
@@ -903,7 +917,7 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1"})
 	wantStatus(t, "with a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
 	if revoked(w, "n1") {
-		t.Error("the certificate of a node that stays is revoked")
+		t.Error("a rejected deletion revoked the certificate")
 	}
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1", Force: true})
 	wantStatus(t, "with a pod, by force", err, codes.FailedPrecondition, "NODE_IN_USE")
@@ -915,7 +929,8 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	if got, err := w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"}); err != nil || got.GetNode().GetPodCidr() != "10.77.3.0/24" {
 		t.Errorf("%v, %v, want its pod CIDR", got, err)
 	}
-	if l, err := w.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: "zone=b"}); err != nil || len(l.GetNodes()) != 1 || l.GetNodes()[0].GetPods() != 1 {
+	if l, err := w.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: "zone=b"}); err != nil ||
+		len(l.GetNodes()) != 1 || l.GetNodes()[0].GetPods() != 1 {
 		t.Errorf("%v, %v", l, err)
 	}
 	name := spec.ObjectName{Namespace: "default", Name: "a"}
@@ -931,10 +946,10 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		t.Errorf("old bindings: bare pod %v, Deployment's pod %v; want only the first", v.Lookup(bare), v.Lookup(owned))
 	}
 	if w.cache.View().Lookup(cidr) != nil {
-		t.Error("the pod CIDR is kept for a node that is not known")
+		t.Error("the deleted node still has a pod CIDR")
 	}
 	_, err = w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"})
-	wantStatus(t, "after its end", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get after deletion", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestOldBindingAffectsNoPod(t *testing.T) {
@@ -974,10 +989,10 @@ func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 	w.onConnected = func() { w.bind(a, "n1") }
 	_, err := w.nodes.DeleteNode(t.Context(), &musterv1.DeleteNodeRequest{Name: "n1"})
 	w.onConnected = nil
-	wantStatus(t, "while it is given a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
+	wantStatus(t, "deletion during a binding", err, codes.FailedPrecondition, "NODE_IN_USE")
 	got, err := w.nodes.GetNode(t.Context(), &musterv1.GetNodeRequest{Name: "n1"})
 	if err != nil || got.GetNode().GetMeta().GetUid() != "u" || got.GetNode().GetFacts().GetAddress() != "192.0.2.1" {
-		t.Errorf("%v, %v; want it as it was", got, err)
+		t.Errorf("got %v, %v; want the restored node", got, err)
 	}
 	if revoked(w, "n1") {
 		t.Error("the certificate of the restored node is revoked")
@@ -1023,22 +1038,27 @@ func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 		return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Data{Data: []byte(s)}}
 	}
 	w.answers = []*agentv1.AnswerRequest{data("one\n"), {}, data("two\n")}
-	if text, _ := logs(); text != "one\ntwo\n" || w.asked.GetLogs().GetContainer() != "c" || w.asked.GetLogs().GetUid() != a.GetMeta().GetUid() {
-		t.Errorf("%q, asked %v", text, w.asked)
+	if text, _ := logs(); text != "one\ntwo\n" || w.asked.GetLogs().GetContainer() != "c" ||
+		w.asked.GetLogs().GetUid() != a.GetMeta().GetUid() {
+		t.Errorf("logs %q, agent request %v", text, w.asked)
 	}
-	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}}}
+	w.answers = []*agentv1.AnswerRequest{
+		{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}},
+	}
 	_, err = logs()
-	wantStatus(t, "not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "logs not found", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a"})
-	wantStatus(t, "results not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "results not found", err, codes.NotFound, "NOT_FOUND")
 	many := &musterv1.ProbeAttempt{}
-	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Results{Results: &agentv1.ProbeResults{Results: []*musterv1.ProbeAttempt{many, many}}}}}
+	w.answers = []*agentv1.AnswerRequest{
+		{Answer: &agentv1.AnswerRequest_Results{Results: &agentv1.ProbeResults{Results: []*musterv1.ProbeAttempt{many, many}}}},
+	}
 	r, err := w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a", Limit: 2})
 	if err != nil || len(r.GetResults()) != 2 || w.asked.GetResults().GetLimit() != 2 {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a", Limit: 1})
-	wantStatus(t, "more than was asked for", err, codes.Internal, "INTERNAL")
+	wantStatus(t, "more results than the limit", err, codes.Internal, "INTERNAL")
 }
 
 func TestProbesAreListedByFilterAndWatched(t *testing.T) {
@@ -1048,7 +1068,9 @@ func TestProbesAreListedByFilterAndWatched(t *testing.T) {
 	a := spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}
 	b := spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Readiness}
 	name := spec.ObjectName{Namespace: "default", Name: "a"}
-	w.probes.Declare("u", name, "n1", 5, []spec.ProbeState{{ID: a, Pod: name, Verdict: spec.ResultSuccess}, {ID: b, Pod: name, Verdict: spec.ResultFailure}})
+	w.probes.Declare("u", name, "n1", 5, []spec.ProbeState{
+		{ID: a, Pod: name, Verdict: spec.ResultSuccess}, {ID: b, Pod: name, Verdict: spec.ResultFailure},
+	})
 	for kind, n := range map[musterv1.ProbeKind]int{
 		musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED: 2, musterv1.ProbeKind_PROBE_KIND_LIVENESS: 1, musterv1.ProbeKind_PROBE_KIND_STARTUP: 0,
 	} {
@@ -1057,7 +1079,9 @@ func TestProbesAreListedByFilterAndWatched(t *testing.T) {
 			t.Errorf("%v: %v, %v", kind, r, err)
 		}
 	}
-	s, err := w.probe.WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: &musterv1.ProbeFilter{Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE}})
+	s, err := w.probe.WatchProbes(ctx, &musterv1.WatchProbesRequest{
+		Filter: &musterv1.ProbeFilter{Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -1084,13 +1108,14 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	w.create("a")
 	w.frozen = "too many"
 	w.probes.Declare("u", spec.ObjectName{Name: "a"}, "n1", 1, []spec.ProbeState{
-		{ID: spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}, Verdict: spec.ResultFailure}, {ID: spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Readiness}},
+		{ID: spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}, Verdict: spec.ResultFailure},
+		{ID: spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Readiness}},
 	})
 	h := w.probes.Handle(probes.Key{ProbeID: spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}, Epoch: 1})
 	w.probes.Observe(func(yield func(probes.Handle, *spec.Attempt) bool) { yield(h, &spec.Attempt{Start: time.Now()}) })
 	r, err := w.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if r.GetProbeResults() != 1 {
-		t.Errorf("%d results of probes were taken in, want 1", r.GetProbeResults())
+		t.Errorf("got %d probe results, want 1", r.GetProbeResults())
 	}
 	if !maps.Equal(r.GetProbes(), map[string]int32{"failure": 1, "unknown": 1}) {
 		t.Errorf("probes are %v", r.GetProbes())
@@ -1105,19 +1130,22 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	}
 	wantStatus(t, "resume of a pod", resume("pod/d", "default"), codes.InvalidArgument, "INVALID")
 	wantStatus(t, "resume without a namespace", resume("deployment/d", ""), codes.InvalidArgument, "INVALID")
-	wantStatus(t, "resume of a Deployment that is not there", resume("deployment/d", "default"), codes.NotFound, reason.NotFound)
-	w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "d"}, &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "d", UID: "d1"}})
-	wantStatus(t, "resume of a Deployment whose restarts are free", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_HELD")
+	wantStatus(t, "resume of a missing Deployment", resume("deployment/d", "default"), codes.NotFound, reason.NotFound)
+	w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "d"}, &spec.Deployment{
+		Meta: spec.Meta{Namespace: "default", Name: "d", UID: "d1"},
+	})
+	wantStatus(t, "resume without deferred restarts", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_HELD")
 	w.deferredUID = "d1"
 	if err := resume("deployment/d", "default"); err != nil || w.deferredUID != "" {
-		t.Errorf("resume of held restarts: %v", err)
+		t.Errorf("resume of deferred restarts: %v", err)
 	}
 	if _, err := w.cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
 		t.Error(err)
 	}
 	_, err = w.cluster.Resume(ctx, &musterv1.ResumeRequest{})
-	wantStatus(t, "resume of what is not frozen", err, codes.FailedPrecondition, "NOT_FROZEN")
-	if m, err := w.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{}); err != nil || len(m.GetMembers()) != 1 || m.GetMembers()[0].GetState() != "alive" {
+	wantStatus(t, "resume while failover is not frozen", err, codes.FailedPrecondition, "NOT_FROZEN")
+	if m, err := w.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{}); err != nil ||
+		len(m.GetMembers()) != 1 || m.GetMembers()[0].GetState() != "alive" {
 		t.Errorf("%v, %v", m, err)
 	}
 	for _, req := range []*musterv1.CreateTokenRequest{{}, {Role: musterv1.Role_ROLE_ADMIN, Ttl: durationpb.New(time.Minute), Uses: 7}} {
@@ -1155,7 +1183,7 @@ func TestStatusMapsEveryErrorInTable(t *testing.T) {
 		err := Status(fmt.Errorf("write x: %w", row.err)).Err()
 		wantStatus(t, row.err.Error(), err, row.code, row.reason)
 		if !strings.Contains(err.Error(), row.err.Error()) {
-			t.Errorf("%v does not say why", err)
+			t.Errorf("%v lacks the original message", err)
 		}
 	}
 	if s := Status(status.Error(codes.Unauthenticated, "who")); s.Code() != codes.Unauthenticated || s.Message() != "who" {

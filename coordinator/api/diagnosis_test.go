@@ -35,19 +35,23 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 		}
 		return r.GetStory()
 	}
-	if s := tell(); s.GetKind() != musterv1.StoryKind_STORY_KIND_PENDING || !strings.Contains(s.GetSummary(), "0/0 nodes fit") || w.asked != nil {
-		t.Errorf("unbound: %v, asked %v", s, w.asked)
+	if s := tell(); s.GetKind() != musterv1.StoryKind_STORY_KIND_PENDING ||
+		!strings.Contains(s.GetSummary(), "0/0 nodes fit") || w.asked != nil {
+		t.Errorf("unbound: diagnosis %v, agent request %v", s, w.asked)
 	}
 	w.bind(a, "n1")
 	w.connected["n1"] = true
 	end := &agentv1.InstanceEnd{Attempt: 0, Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
-	w.answers = []*agentv1.AnswerRequest{evidence(&agentv1.ContainerEvidence{Container: "c", Ends: []*agentv1.InstanceEnd{end}, Log: []byte("bye")})}
+	w.answers = []*agentv1.AnswerRequest{
+		evidence(&agentv1.ContainerEvidence{Container: "c", Ends: []*agentv1.InstanceEnd{end}, Log: []byte("bye")}),
+	}
 	s := tell()
-	if s.GetKind() != musterv1.StoryKind_STORY_KIND_CRASHED || !s.GetFromAgent() || len(s.GetNotes()) != 0 || w.asked.GetEvidence().GetUid() != a.GetMeta().GetUid() {
-		t.Errorf("%v, asked %v", s, w.asked)
+	if s.GetKind() != musterv1.StoryKind_STORY_KIND_CRASHED || !s.GetFromAgent() || len(s.GetNotes()) != 0 ||
+		w.asked.GetEvidence().GetUid() != a.GetMeta().GetUid() {
+		t.Errorf("diagnosis %v, agent request %v", s, w.asked)
 	}
 	if !slices.ContainsFunc(s.GetSteps(), func(st *musterv1.StoryStep) bool { return st.GetTerminated().GetExitCode() == 3 }) {
-		t.Errorf("its end is not told: %v", s)
+		t.Errorf("the diagnosis lacks the termination: %v", s)
 	}
 
 	for why, answer := range map[string]*agentv1.AnswerError{
@@ -82,7 +86,9 @@ func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "a"}
 	w.probes.Declare(id.PodUID, name, "n1", 5, []spec.ProbeState{{ID: id, Pod: name}})
 	for i := range 12 {
-		w.observe(probes.Key{ProbeID: id, Epoch: 5}, spec.Attempt{Start: time.Unix(int64(i), 0), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure})
+		w.observe(probes.Key{ProbeID: id, Epoch: 5}, spec.Attempt{
+			Start: time.Unix(int64(i), 0), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
+		})
 	}
 	status := spec.PodStatus{Phase: spec.PhaseRunning, Containers: []spec.ContainerStatus{{Name: "c", Restarts: 1,
 		State: spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}},
@@ -103,6 +109,6 @@ func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
 		}
 	}
 	if len(result) != probes.RingSize || result[0] != 4 || result[7] != 11 {
-		t.Errorf("attempts %v are told", result)
+		t.Errorf("the diagnosis has the attempts %v, want 4 to 11", result)
 	}
 }

@@ -29,12 +29,14 @@ func numberOf(n int32) *musterv1.IntOrPercent {
 // budget creates a budget for the pods with the label app=web.
 func (w *fixture) budget(name string, minAvailable, maxUnavailable *musterv1.IntOrPercent) *musterv1.PodDisruptionBudget {
 	w.t.Helper()
-	r, err := w.budgets.CreatePodDisruptionBudget(w.t.Context(), &musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
-		Meta: &musterv1.ObjectMeta{Name: name},
-		Spec: &musterv1.PodDisruptionBudgetSpec{
-			MinAvailable: minAvailable, MaxUnavailable: maxUnavailable, Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
-		},
-	}})
+	r, err := w.budgets.CreatePodDisruptionBudget(w.t.Context(),
+		&musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
+			Meta: &musterv1.ObjectMeta{Name: name},
+			Spec: &musterv1.PodDisruptionBudgetSpec{
+				MinAvailable: minAvailable, MaxUnavailable: maxUnavailable,
+				Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
+			},
+		}})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -52,7 +54,9 @@ func (w *fixture) running(n int, bare bool) {
 	}
 	for i := range n {
 		name := spec.ObjectName{Namespace: "default", Name: fmt.Sprint("web-", i)}
-		p := &spec.Pod{Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: name.Name, Labels: map[string]string{"app": "web"}, Owner: owner}}
+		p := &spec.Pod{
+			Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: name.Name, Labels: map[string]string{"app": "web"}, Owner: owner},
+		}
 		p.Spec.Containers = []spec.Container{{Name: "c"}}
 		p.Spec.TerminationGrace = 30 * time.Second
 		w.put(store.PodKey(name), p)
@@ -81,11 +85,15 @@ func TestEvictionRespectsBudget(t *testing.T) {
 	w := serve(t)
 	w.running(3, false)
 	w.budget("most", nil, numberOf(1))
-	r, err := w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{Name: "web-0", Grace: durationpb.New(3 * time.Second), ValidateOnly: true})
+	r, err := w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{
+		Name: "web-0", Grace: durationpb.New(3 * time.Second), ValidateOnly: true,
+	})
 	if err != nil || r.GetEviction() != musterv1.Eviction_EVICTION_DELETE || r.GetPod().GetMeta().GetDeleteTime() != nil {
-		t.Fatalf("tried: %v, %v", r, err)
+		t.Fatalf("dry run: %v, %v", r, err)
 	}
-	r, err = w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{Name: "web-0", Uid: "web-0", Node: "n0", Grace: durationpb.New(3 * time.Second)})
+	r, err = w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{
+		Name: "web-0", Uid: "web-0", Node: "n0", Grace: durationpb.New(3 * time.Second),
+	})
 	if err != nil || r.GetPod().GetMeta().GetDeleteTime() == nil || r.GetPod().GetMeta().GetDeleteGrace().AsDuration() != 3*time.Second {
 		t.Fatalf("evicted: %v, %v", r, err)
 	}
@@ -93,19 +101,19 @@ func TestEvictionRespectsBudget(t *testing.T) {
 		t.Errorf("again: %v, %v", done, err)
 	}
 	_, err = w.evict("web-1")
-	wantStatus(t, "a second one", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "second eviction", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	const want = `cannot evict pod default/web-1: it would violate the disruption budget "most": 2 of 3 expected pods are healthy, 2 must be`
 	if got := status.Convert(err).Message(); got != want {
-		t.Errorf("says %q, want %q", got, want)
+		t.Errorf("message %q, want %q", got, want)
 	}
 	// An unready pod can't be evicted while too few other pods are healthy.
 	w.ready("web-1", false)
 	_, err = w.evict("web-1")
-	wantStatus(t, "not ready, and one healthy", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "unready pod with too few healthy pods", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	_, err = w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{Name: "web-2", Node: "n7"})
-	wantStatus(t, "of another node", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "wrong node", err, codes.Aborted, "REVISION_CONFLICT")
 	_, err = w.evict("nope")
-	wantStatus(t, "one that is not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "missing pod", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestEvictionChecksEveryBudget(t *testing.T) {
@@ -135,14 +143,14 @@ func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 	w.budget("most", nil, numberOf(1))
 	w.nowhere = "0/2 nodes fit: 2 cordoned"
 	_, err := w.evict("web-0")
-	wantStatus(t, "no place", err, codes.FailedPrecondition, "NO_OTHER_NODE")
+	wantStatus(t, "no node fits", err, codes.FailedPrecondition, "NO_OTHER_NODE")
 	w.nowhere = ""
 	if done, err := w.evict("web-0"); err != nil || done != musterv1.Eviction_EVICTION_MOVE {
 		t.Fatalf("%v, %v", done, err)
 	}
 	p, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: "web-0"})
 	if p.Stop == nil || p.Deleting() {
-		t.Errorf("stop %v, deleting %v; want it asked to stop, not deleted", p.Stop, p.Deleting())
+		t.Errorf("stop %v, deleting %v; want a stop request and no deletion", p.Stop, p.Deleting())
 	}
 	_, err = w.evict("web-1")
 	wantStatus(t, "the second pod", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
@@ -221,7 +229,9 @@ func TestNoEvictionTakesTheHealthyPodsBelowTheBudget(t *testing.T) {
 				w.ready(name, rapid.Bool().Draw(rt, "ready"))
 			case 1:
 				lost := rapid.Bool().Draw(rt, "lost")
-				w.put(store.Key{Family: store.NodeStatus, Name: fmt.Sprint("n", i%2)}, &spec.NodeStatus{Verdict: spec.VerdictUnreachable, PodsNotReady: lost})
+				w.put(store.Key{Family: store.NodeStatus, Name: fmt.Sprint("n", i%2)}, &spec.NodeStatus{
+					Verdict: spec.VerdictUnreachable, PodsNotReady: lost,
+				})
 			default:
 				before := budgetStatus(w.cache.View(), b)
 				p, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: name})
@@ -230,11 +240,11 @@ func TestNoEvictionTakesTheHealthyPodsBelowTheBudget(t *testing.T) {
 				after := budgetStatus(w.cache.View(), b)
 				switch {
 				case err != nil && after != before:
-					rt.Fatalf("%v, and yet %+v became %+v", err, before, after)
+					rt.Fatalf("the eviction failed with %v, but the status changed from %+v to %+v", err, before, after)
 				case err == nil && seen.Ready && !seen.Leaving && after.CurrentHealthy < before.DesiredHealthy:
 					rt.Fatalf("%v of a ready pod: %+v became %+v", done, before, after)
 				case err == nil && !seen.Ready && after.CurrentHealthy != before.CurrentHealthy:
-					rt.Fatalf("%v of one that was not ready: %+v became %+v", done, before, after)
+					rt.Fatalf("%v of an unready pod: %+v became %+v", done, before, after)
 				}
 			}
 		}
@@ -252,10 +262,12 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 	ctx := t.Context()
 	w.running(3, false)
 	b := w.budget("most", nil, numberOf(1))
-	if st := b.GetStatus(); b.GetMeta().GetUid() == "" || st.GetExpectedPods() != 3 || st.GetCurrentHealthy() != 3 || st.GetDesiredHealthy() != 2 || st.GetDisruptionsAllowed() != 1 {
+	if st := b.GetStatus(); b.GetMeta().GetUid() == "" || st.GetExpectedPods() != 3 || st.GetCurrentHealthy() != 3 ||
+		st.GetDesiredHealthy() != 2 || st.GetDisruptionsAllowed() != 1 {
 		t.Errorf("created %v", b)
 	}
-	if p := b.GetSpec().GetUnhealthyPodEvictionPolicy(); p != musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET {
+	p := b.GetSpec().GetUnhealthyPodEvictionPolicy()
+	if p != musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET {
 		t.Errorf("policy %v", p)
 	}
 	stream, err := w.budgets.WatchPodDisruptionBudgets(ctx, &musterv1.WatchPodDisruptionBudgetsRequest{})
@@ -275,12 +287,14 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 	}
 	next() // skip SYNCED
 	w.ready("web-1", false)
-	if m := next(); m.GetType() != musterv1.ChangeType_CHANGE_TYPE_MODIFIED || m.GetPodDisruptionBudget().GetStatus().GetDisruptionsAllowed() != 0 {
+	if m := next(); m.GetType() != musterv1.ChangeType_CHANGE_TYPE_MODIFIED ||
+		m.GetPodDisruptionBudget().GetStatus().GetDisruptionsAllowed() != 0 {
 		t.Errorf("once a pod is not ready: %v", m)
 	}
-	_, err = w.budgets.CreatePodDisruptionBudget(ctx, &musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
-		Meta: &musterv1.ObjectMeta{Name: "most"}, Spec: b.GetSpec(),
-	}})
+	_, err = w.budgets.CreatePodDisruptionBudget(ctx,
+		&musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
+			Meta: &musterv1.ObjectMeta{Name: "most"}, Spec: b.GetSpec(),
+		}})
 	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	list, err := w.budgets.ListPodDisruptionBudgets(ctx, &musterv1.ListPodDisruptionBudgetsRequest{})
 	if err != nil || len(list.GetPodDisruptionBudgets()) != 1 || list.GetPodDisruptionBudgets()[0].GetStatus().GetCurrentHealthy() != 2 {
@@ -291,27 +305,28 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 		return r.GetResult(), err
 	}
 	if r, err := update(); err != nil || r != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
-		t.Errorf("the same again: %v, %v", r, err)
+		t.Errorf("identical update: %v, %v", r, err)
 	}
 	b.Spec.MaxUnavailable = numberOf(2)
 	if r, err := update(); err != nil || r != musterv1.WriteResult_WRITE_RESULT_CONFIGURED {
 		t.Errorf("changed: %v, %v", r, err)
 	}
 	got, err := w.budgets.GetPodDisruptionBudget(ctx, &musterv1.GetPodDisruptionBudgetRequest{Name: "most"})
-	if err != nil || got.GetPodDisruptionBudget().GetMeta().GetGeneration() != 2 || got.GetPodDisruptionBudget().GetStatus().GetDesiredHealthy() != 1 {
+	if err != nil || got.GetPodDisruptionBudget().GetMeta().GetGeneration() != 2 ||
+		got.GetPodDisruptionBudget().GetStatus().GetDesiredHealthy() != 1 {
 		t.Errorf("read %v, %v", got, err)
 	}
 	b.Spec.MinAvailable = percentOf(101)
 	_, err = update()
 	wantStatus(t, "both bounds", err, codes.InvalidArgument, "INVALID")
 	if diff := violations(err); !slices.Equal(diff, []string{"spec", "spec.minAvailable"}) {
-		t.Errorf("findings at %v", diff)
+		t.Errorf("invalid fields %v", diff)
 	}
 	if _, err := w.budgets.DeletePodDisruptionBudget(ctx, &musterv1.DeletePodDisruptionBudgetRequest{Name: "most"}); err != nil {
 		t.Fatal(err)
 	}
 	_, err = w.budgets.GetPodDisruptionBudget(ctx, &musterv1.GetPodDisruptionBudgetRequest{Name: "most"})
-	wantStatus(t, "read when it is gone", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get after deletion", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T) {
@@ -324,19 +339,23 @@ func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T
 			Template: &musterv1.PodTemplate{Labels: map[string]string{"app": "web"}, Annotations: annotations, Spec: pod("x").GetSpec()},
 		}}
 	}
-	r, err := w.deployments.CreateDeployment(ctx, &musterv1.CreateDeploymentRequest{Deployment: sent(map[string]string{spec.AnnotationRestartedAt: "now"})})
+	r, err := w.deployments.CreateDeployment(ctx, &musterv1.CreateDeploymentRequest{
+		Deployment: sent(map[string]string{spec.AnnotationRestartedAt: "now"}),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := r.GetDeployment().GetSpec()
-	if s.GetStrategy().GetMaxSurge().GetPercent() != 25 || s.GetStrategy().GetMaxUnavailable().GetPercent() != 25 || s.GetRevisionHistoryLimit() != 10 || s.GetProgressDeadline().AsDuration() != 10*time.Minute {
+	if s.GetStrategy().GetMaxSurge().GetPercent() != 25 || s.GetStrategy().GetMaxUnavailable().GetPercent() != 25 ||
+		s.GetRevisionHistoryLimit() != 10 || s.GetProgressDeadline().AsDuration() != 10*time.Minute {
 		t.Errorf("defaults are %v", s)
 	}
 	for _, n := range []int64{2, 1} {
 		w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: fmt.Sprint("web@", n)},
 			&spec.DeploymentRevision{Deployment: r.GetDeployment().GetMeta().GetUid(), Revision: n, Hash: fmt.Sprint(n)})
 	}
-	w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: "other@1"}, &spec.DeploymentRevision{Deployment: "other", Revision: 9})
+	w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: "other@1"},
+		&spec.DeploymentRevision{Deployment: "other", Revision: 9})
 	list, err := w.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Name: "web"})
 	if got := list.GetRevisions(); err != nil || len(got) != 2 || got[0].GetRevision() != 1 || got[1].GetRevision() != 2 {
 		t.Errorf("revisions %v, %v", got, err)
@@ -347,6 +366,6 @@ func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T
 	}
 	u, err = w.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{Deployment: sent(nil)})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED {
-		t.Errorf("set back: %v, %v", u.GetResult(), err)
+		t.Errorf("update that removes the restart annotation: %v, %v", u.GetResult(), err)
 	}
 }

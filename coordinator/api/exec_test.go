@@ -54,11 +54,12 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	}
 	got, _ := w.exec(t, starting(start), &musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Stdin{Stdin: []byte("text")}},
 		&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_StdinClosed{StdinClosed: true}})
-	if len(got) != 4 || got[0].GetContainer() != "c" || string(got[1].GetStdout()) != "text" || string(got[2].GetStderr()) != "e" || got[3].GetExitCode() != 3 {
+	if len(got) != 4 || got[0].GetContainer() != "c" || string(got[1].GetStdout()) != "text" ||
+		string(got[2].GetStderr()) != "e" || got[3].GetExitCode() != 3 {
 		t.Errorf("got %v", got)
 	}
 	if q := w.asked.GetExec(); q.GetContainer() != "c" || q.GetUid() != a.GetMeta().GetUid() || !q.GetStdin() || q.GetTty() {
-		t.Errorf("asked %v", q)
+		t.Errorf("unexpected agent request %v", q)
 	}
 }
 
@@ -75,12 +76,19 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 		input []*musterv1.ExecPodRequest
 		want  string
 	}{
-		"no start":           {[]*musterv1.ExecPodRequest{{}}, "start"},
-		"no command":         {[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a"})}, "start.command"},
-		"too many words":     {[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a", Command: make([]string, maxCommand+1)})}, "start.command"},
-		"another container":  {[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a", Container: "x", Command: []string{"cat"}})}, `no container "x", it has [c]`},
-		"started twice":      {[]*musterv1.ExecPodRequest{right, right}, "start"},
-		"too much at a time": {[]*musterv1.ExecPodRequest{right, {Input: &musterv1.ExecPodRequest_Stdin{Stdin: make([]byte, maxInput+1)}}}, "stdin"},
+		"no start":   {[]*musterv1.ExecPodRequest{{}}, "start"},
+		"no command": {[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a"})}, "start.command"},
+		"too many arguments": {
+			[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a", Command: make([]string, maxCommand+1)})}, "start.command",
+		},
+		"another container": {
+			[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a", Container: "x", Command: []string{"cat"}})},
+			`no container "x", it has [c]`,
+		},
+		"started twice": {[]*musterv1.ExecPodRequest{right, right}, "start"},
+		"oversized message": {
+			[]*musterv1.ExecPodRequest{right, {Input: &musterv1.ExecPodRequest_Stdin{Stdin: make([]byte, maxInput+1)}}}, "stdin",
+		},
 	} {
 		_, err := w.exec(t, c.input...)
 		wantStatus(t, name, err, codes.InvalidArgument, "INVALID")
@@ -89,7 +97,9 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 		}
 	}
 	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
-		return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_START", Message: "no such file"}}})
+		return receive(&agentv1.InteractRequest{
+			Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_START", Message: "no such file"}},
+		})
 	}
 	_, err := w.exec(t, right)
 	wantStatus(t, "cannot start", err, codes.FailedPrecondition, "CANNOT_START")
@@ -97,5 +107,5 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 		return nil
 	}
 	_, err = w.exec(t, right)
-	wantStatus(t, "no end", err, codes.Unavailable, "")
+	wantStatus(t, "no exit code", err, codes.Unavailable, "")
 }

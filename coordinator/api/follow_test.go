@@ -41,7 +41,9 @@ func followedPiece(dropped uint64, outputs ...string) *agentv1.AnswerRequest {
 }
 
 // follow calls WatchProbeResults and returns all responses. If see is not nil, it is called for each response.
-func (w *fixture) follow(t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse)) (all []*musterv1.WatchProbeResultsResponse, err error) {
+func (w *fixture) follow(
+	t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse),
+) (all []*musterv1.WatchProbeResultsResponse, err error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -76,14 +78,18 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 		"unbound": {func(w *fixture, _ *musterv1.Pod, _ int64) { w.put(store.BindingKey(key), nil) }, "pod default/a has left node n1"},
 		"gone":    {func(w *fixture, _ *musterv1.Pod, _ int64) { w.put(store.PodKey(key), nil) }, "pod default/a is gone"},
 		"ended": {func(w *fixture, p *musterv1.Pod, epoch int64) {
-			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
+			w.put(store.StatusKey(key), &spec.ReportedStatus{
+				UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded},
+			})
 		}, "pod default/a has ended: Succeeded"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := serve(t)
 			p := w.probedPod("a")
 			epoch := w.bind(p, "n1")
-			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}})
+			w.put(store.StatusKey(key), &spec.ReportedStatus{
+				UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning},
+			})
 			w.connected["n1"] = true
 			w.onAsk = func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error {
 				for _, m := range []*agentv1.AnswerRequest{followedPiece(0), followedPiece(0, "one", "two"), followedPiece(3, "six")} {
@@ -94,11 +100,12 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 				<-ctx.Done()
 				return ctx.Err()
 			}
-			got, err := w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS}, func(m *musterv1.WatchProbeResultsResponse) {
-				if m.GetDropped() != 0 {
-					c.change(w, p, epoch)
-				}
-			})
+			got, err := w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS},
+				func(m *musterv1.WatchProbeResultsResponse) {
+					if m.GetDropped() != 0 {
+						c.change(w, p, epoch)
+					}
+				})
 			if !errors.Is(err, io.EOF) || len(got) != 4 {
 				t.Fatalf("%v, ended by %v", got, err)
 			}
@@ -112,7 +119,7 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 			}
 			want := &agentv1.FollowAsk{Uid: p.GetMeta().GetUid(), Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS}
 			if q := w.asked.GetFollow(); !proto.Equal(q, want) {
-				t.Errorf("asked %v, want %v", q, want)
+				t.Errorf("agent request %v, want %v", q, want)
 			}
 		})
 	}
@@ -141,15 +148,17 @@ func TestWatchProbeResultsErrors(t *testing.T) {
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a", Kind: musterv1.ProbeKind_PROBE_KIND_STARTUP}, nil)
 	wantStatus(t, "no such probe", err, codes.InvalidArgument, "INVALID")
 
-	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}}}
+	w.answers = []*agentv1.AnswerRequest{
+		{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}},
+	}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
 	wantStatus(t, "the agent refuses", err, codes.NotFound, "NOT_FOUND")
 	w.answers = nil
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	wantStatus(t, "the agent ends it", err, codes.Unavailable, "")
+	wantStatus(t, "the agent closes the stream", err, codes.Unavailable, "")
 	w.answers = []*agentv1.AnswerRequest{followedPiece(0, make([]string, maxFollowed+1)...)}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	wantStatus(t, "too much at once", err, codes.Internal, "INTERNAL")
+	wantStatus(t, "too many results", err, codes.Internal, "INTERNAL")
 	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error {
 		return fmt.Errorf("ask node n1: %w", dispatch.ErrNoSession)
 	}

@@ -33,7 +33,9 @@ func (w *fixture) forward(t *testing.T, input ...*musterv1.PortForwardPodRequest
 }
 
 func toPort(name string, port int32) *musterv1.PortForwardPodRequest {
-	return &musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Start{Start: &musterv1.PortForwardStart{Name: name, Port: port}}}
+	return &musterv1.PortForwardPodRequest{
+		Input: &musterv1.PortForwardPodRequest_Start{Start: &musterv1.PortForwardStart{Name: name, Port: port}},
+	}
 }
 
 func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
@@ -54,13 +56,15 @@ func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
 		}
 		return nil
 	}
-	got, err := w.forward(t, toPort("a", 80), &musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Data{Data: []byte("text")}},
+	got, err := w.forward(t, toPort("a", 80), &musterv1.PortForwardPodRequest{
+		Input: &musterv1.PortForwardPodRequest_Data{Data: []byte("text")},
+	},
 		&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_DataClosed{DataClosed: true}})
 	if !errors.Is(err, io.EOF) || len(got) != 3 || !got[0].GetConnected() || string(got[1].GetData()) != "text" || !got[2].GetDataClosed() {
 		t.Errorf("got %v, %v", got, err)
 	}
 	if q := w.asked.GetForward(); q.GetPort() != 80 || q.GetUid() != a.GetMeta().GetUid() {
-		t.Errorf("asked %v", q)
+		t.Errorf("unexpected agent request %v", q)
 	}
 	if log := w.logged.String(); !strings.Contains(log, "PortForwardPod") {
 		t.Errorf("the call was not audited: %s", log)
@@ -72,15 +76,17 @@ func TestPortForwardErrors(t *testing.T) {
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true
 	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
-		return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_CONNECT", Message: "nothing listens there"}}})
+		return receive(&agentv1.InteractRequest{
+			Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_CONNECT", Message: "nothing listens there"}},
+		})
 	}
 	_, err := w.forward(t, toPort("a", 80))
-	wantStatus(t, "a port that refuses", err, codes.FailedPrecondition, "CANNOT_CONNECT")
+	wantStatus(t, "connection refused", err, codes.FailedPrecondition, "CANNOT_CONNECT")
 	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
 	if _, err := w.forward(t, toPort("a", 80)); err == nil || !strings.Contains(err.Error(), "unexpectedly") {
-		t.Errorf("an agent that says nothing: %v", err)
+		t.Errorf("the agent closes the stream without a response: %v", err)
 	}
 	w.command = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {
 		<-ctx.Done()
@@ -91,11 +97,11 @@ func TestPortForwardErrors(t *testing.T) {
 		input []*musterv1.PortForwardPodRequest
 		want  string
 	}{
-		"no start":           {[]*musterv1.PortForwardPodRequest{{}}, "start"},
-		"no port":            {[]*musterv1.PortForwardPodRequest{toPort("a", 0)}, "start.port"},
-		"a port too high":    {[]*musterv1.PortForwardPodRequest{toPort("a", 65536)}, "start.port"},
-		"started twice":      {[]*musterv1.PortForwardPodRequest{toPort("a", 80), toPort("a", 80)}, "start"},
-		"too much at a time": {[]*musterv1.PortForwardPodRequest{toPort("a", 80), data}, "data"},
+		"no start":          {[]*musterv1.PortForwardPodRequest{{}}, "start"},
+		"no port":           {[]*musterv1.PortForwardPodRequest{toPort("a", 0)}, "start.port"},
+		"a port too high":   {[]*musterv1.PortForwardPodRequest{toPort("a", 65536)}, "start.port"},
+		"started twice":     {[]*musterv1.PortForwardPodRequest{toPort("a", 80), toPort("a", 80)}, "start"},
+		"oversized message": {[]*musterv1.PortForwardPodRequest{toPort("a", 80), data}, "data"},
 	} {
 		_, err := w.forward(t, c.input...)
 		wantStatus(t, name, err, codes.InvalidArgument, "INVALID")

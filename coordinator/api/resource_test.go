@@ -28,10 +28,10 @@ func TestAPlainObjectIsCreatedListedChangedAndDeleted(t *testing.T) {
 	ctx, c := t.Context(), musterv1.NewServiceServiceClient(w.conn)
 	tried, err := c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service("web"), ValidateOnly: true})
 	if err != nil || tried.GetService().GetSpec().GetPorts()[0].GetTargetPort().GetNumber() != 80 {
-		t.Fatalf("tried: %v, %v", tried, err)
+		t.Fatalf("dry run: %v, %v", tried, err)
 	}
 	_, err = c.GetService(ctx, &musterv1.GetServiceRequest{Name: "web"})
-	wantStatus(t, "only tried", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get after a dry run", err, codes.NotFound, "NOT_FOUND")
 	made, err := c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service("web")})
 	if err != nil || made.GetService().GetMeta().GetUid() == "" || made.GetService().GetMeta().GetRevision() == 0 {
 		t.Fatalf("created: %v, %v", made, err)
@@ -39,28 +39,29 @@ func TestAPlainObjectIsCreatedListedChangedAndDeleted(t *testing.T) {
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service("web")})
 	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{})
-	wantStatus(t, "nothing", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "empty request", err, codes.InvalidArgument, "INVALID")
 	bad := service("9")
 	bad.Spec.Ports[0].Port = 0
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: bad})
 	if got := violations(err); !slices.Equal(got, []string{"metadata.name", "spec.ports[0].port", "spec.ports[0].targetPort"}) {
-		t.Errorf("refused for %v: %v", got, err)
+		t.Errorf("invalid fields %v: %v", got, err)
 	}
 	update := func(s *musterv1.Service) (musterv1.WriteResult, *musterv1.Service, error) {
 		r, err := c.UpdateService(ctx, &musterv1.UpdateServiceRequest{Service: s, AllowMissing: true})
 		return r.GetResult(), r.GetService(), err
 	}
 	if did, _, err := update(made.GetService()); err != nil || did != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
-		t.Errorf("as it was read: %v, %v", did, err)
+		t.Errorf("update with the object as read: %v, %v", did, err)
 	}
 	changed := service("web")
 	changed.Spec.PublishNotReadyAddresses = true
 	did, now, err := update(changed)
-	if err != nil || did != musterv1.WriteResult_WRITE_RESULT_CONFIGURED || now.GetMeta().GetUid() != made.GetService().GetMeta().GetUid() || now.GetMeta().GetGeneration() != 2 {
+	if err != nil || did != musterv1.WriteResult_WRITE_RESULT_CONFIGURED ||
+		now.GetMeta().GetUid() != made.GetService().GetMeta().GetUid() || now.GetMeta().GetGeneration() != 2 {
 		t.Errorf("changed: %v, %v, %v", did, now, err)
 	}
 	_, _, err = update(made.GetService())
-	wantStatus(t, "from what was read before", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "update with a stale revision", err, codes.Aborted, "REVISION_CONFLICT")
 	if did, _, err := update(service("more")); err != nil || did != musterv1.WriteResult_WRITE_RESULT_CREATED {
 		t.Errorf("missing: %v, %v", did, err)
 	}
@@ -103,8 +104,9 @@ func TestAPlainObjectIsWatched(t *testing.T) {
 		t.Helper()
 		synced = synced || want == musterv1.ChangeType_CHANGE_TYPE_SYNCED
 		m, err := stream.Recv()
-		if err != nil || m.GetType() != want || m.GetConfigMap().GetMeta().GetName() != name || m.GetConfigMap().GetData()["k"] != value || (m.GetRevision() > 0) != synced {
-			t.Fatalf("heard %v, %v, want %v of %s with %s", m, err, want, name, value)
+		if err != nil || m.GetType() != want || m.GetConfigMap().GetMeta().GetName() != name ||
+			m.GetConfigMap().GetData()["k"] != value || (m.GetRevision() > 0) != synced {
+			t.Fatalf("received %v, %v; want %v of %s with value %s", m, err, want, name, value)
 		}
 	}
 	next(musterv1.ChangeType_CHANGE_TYPE_ADDED, "a", "1")
@@ -124,7 +126,8 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 	ctx, c := t.Context(), musterv1.NewSecretServiceClient(w.conn)
 	secret := func(kind, value string, immutable bool) *musterv1.UpdateSecretRequest {
 		return &musterv1.UpdateSecretRequest{AllowMissing: true, Secret: &musterv1.Secret{
-			Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "s"}, Type: kind, Data: map[string][]byte{"k": []byte(value)}, Immutable: immutable,
+			Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "s"}, Type: kind,
+			Data: map[string][]byte{"k": []byte(value)}, Immutable: immutable,
 		}}
 	}
 	for _, x := range []struct {
@@ -132,16 +135,16 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 		req  *musterv1.UpdateSecretRequest
 		bad  []string
 	}{
-		{"made", secret("", "1", false), nil},
+		{"create", secret("", "1", false), nil},
 		{"another type", secret("example.org/x", "1", false), []string{"type"}},
 		{"other data", secret("Opaque", "2", false), nil},
 		{"made immutable", secret("Opaque", "2", true), nil},
-		{"other data of an immutable one", secret("Opaque", "3", true), []string{"data"}},
+		{"change immutable data", secret("Opaque", "3", true), []string{"data"}},
 		{"mutable again", secret("Opaque", "2", false), []string{"immutable"}},
 	} {
 		_, err := c.UpdateSecret(ctx, x.req)
 		if got := violations(err); !slices.Equal(got, x.bad) || (err == nil) != (x.bad == nil) {
-			t.Errorf("%s: refused for %v, %v; want %v", x.what, got, err, x.bad)
+			t.Errorf("%s: invalid fields %v, %v; want %v", x.what, got, err, x.bad)
 		}
 	}
 	// A Secret that can't be decrypted may be replaced with any type, but only if the update has data.
@@ -155,10 +158,11 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 	got.Secret.Meta.Labels = map[string]string{"team": "blue"}
 	_, err = c.UpdateSecret(ctx, &musterv1.UpdateSecretRequest{Secret: got.GetSecret()})
 	if bad := violations(err); !slices.Equal(bad, []string{"data"}) {
-		t.Errorf("labelled as it was read: refused for %v, %v", bad, err)
+		t.Errorf("label update without data: invalid fields %v, %v", bad, err)
 	}
 	replaced, err := c.UpdateSecret(ctx, secret("example.org/x", "4", false))
-	if err != nil || replaced.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED || len(replaced.GetSecret().GetMeta().GetAnnotations()) != 0 {
+	if err != nil || replaced.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED ||
+		len(replaced.GetSecret().GetMeta().GetAnnotations()) != 0 {
 		t.Errorf("replaced: %v, %v", replaced, err)
 	}
 }
@@ -177,7 +181,7 @@ func TestAConfigMapThatCanNotBeReadIsReplacedOrDeleted(t *testing.T) {
 	}
 	_, err = c.UpdateConfigMap(ctx, &musterv1.UpdateConfigMapRequest{ConfigMap: got.GetConfigMap()})
 	if bad := violations(err); !slices.Equal(bad, []string{"data"}) {
-		t.Errorf("written as it was read: refused for %v, %v", bad, err)
+		t.Errorf("update without data: invalid fields %v, %v", bad, err)
 	}
 	replaced, err := c.UpdateConfigMap(ctx, &musterv1.UpdateConfigMapRequest{ConfigMap: &musterv1.ConfigMap{
 		Meta: &musterv1.ObjectMeta{Name: "a"}, Data: map[string]string{"x": "1"},
@@ -234,9 +238,10 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 		t.Fatal(err)
 	}
 	epoch := w.bind(created.GetPod(), "n1")
-	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.ReportedStatus{UID: created.GetPod().GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
-		Phase: spec.PhaseRunning, PodIP: "10.0.0.1", Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}},
-	}})
+	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}),
+		&spec.ReportedStatus{UID: created.GetPod().GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
+			Phase: spec.PhaseRunning, PodIP: "10.0.0.1", Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}},
+		}})
 	waitFor(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, "10.0.0.1")
 	list, err := c.ListEndpoints(ctx, &musterv1.ListEndpointsRequest{})
 	if err != nil || len(list.GetEndpoints()) != 2 || list.GetRevision() == 0 {
@@ -246,7 +251,8 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 	if err != nil || len(got.GetEndpoints().GetEndpoints()) != 1 {
 		t.Fatalf("%v, %v", got, err)
 	}
-	if e := got.GetEndpoints().GetEndpoints()[0]; e.GetPod() != "a" || e.GetNode() != "n1" || e.GetHostname() != "a" || e.GetPorts()[0].GetPort() != 80 {
+	if e := got.GetEndpoints().GetEndpoints()[0]; e.GetPod() != "a" || e.GetNode() != "n1" ||
+		e.GetHostname() != "a" || e.GetPorts()[0].GetPort() != 80 {
 		t.Errorf("endpoint %v", e)
 	}
 	if _, err := services.DeleteService(ctx, &musterv1.DeleteServiceRequest{Name: "web"}); err != nil {
@@ -261,7 +267,8 @@ func TestAPodIsExplainedNodeByNode(t *testing.T) {
 	w.create("big")
 	c := musterv1.NewPlacementServiceClient(w.conn)
 	r, err := c.ExplainPod(t.Context(), &musterv1.ExplainPodRequest{Name: "big"})
-	if err != nil || len(r.GetNodes()) != 2 || r.GetNodes()[0].GetRefusal() != "insufficient memory of big" || r.GetNodes()[1].GetRefusal() != "" {
+	if err != nil || len(r.GetNodes()) != 2 || r.GetNodes()[0].GetRefusal() != "insufficient memory of big" ||
+		r.GetNodes()[1].GetRefusal() != "" {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = c.ExplainPod(t.Context(), &musterv1.ExplainPodRequest{Name: "gone"})

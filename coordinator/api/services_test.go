@@ -57,7 +57,8 @@ func TestConcurrentCreatesGetUniqueValuesUntilNoneAreLeft(t *testing.T) {
 	}
 	deleted, _ := s.delete(t.Context(), kind.Request{Name: "s7"})
 	gone := deleted.Object.(*musterv1.Service)
-	if r, err := applyService(t, s, "more", "", "", 0); err != nil || r.GetService().GetSpec().GetClusterIp() != gone.GetSpec().GetClusterIp() {
+	if r, err := applyService(t, s, "more", "", "", 0); err != nil ||
+		r.GetService().GetSpec().GetClusterIp() != gone.GetSpec().GetClusterIp() {
 		t.Errorf("after a deletion: %v, %v", r, err)
 	}
 	for cidr, ok := range map[string]bool{"10.96.0.0/16": true, "10.96.0.0/25": false} {

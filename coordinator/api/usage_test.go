@@ -23,7 +23,9 @@ func (w *fixture) runs(p *musterv1.Pod, node string, phase spec.Phase, container
 	epoch := w.bind(p, node)
 	st := spec.PodStatus{Phase: phase}
 	for _, c := range containers {
-		st.Containers = append(st.Containers, spec.ContainerStatus{Name: c, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Unix(1, 0)}}})
+		st.Containers = append(st.Containers, spec.ContainerStatus{
+			Name: c, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Unix(1, 0)}},
+		})
 	}
 	name := spec.ObjectName{Namespace: p.GetMeta().GetNamespace(), Name: p.GetMeta().GetName()}
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: st})
@@ -66,15 +68,18 @@ func TestPodUsageSumsRunningContainers(t *testing.T) {
 	of := func(cpu, memory int64) spec.Usage { return spec.Usage{MicroCPU: cpu, MemoryBytes: memory} }
 	at := time.Now().Add(-3 * time.Second)
 	w.usage.Put("n1", &usage.Report{At: at, Window: 10 * time.Second, Containers: []usage.Container{
-		{UID: two.GetMeta().GetUid(), Epoch: e2, Name: "a", Usage: of(1500, 10)}, {UID: two.GetMeta().GetUid(), Epoch: e2, Name: "b", Usage: of(500, 20)},
-		{UID: half.GetMeta().GetUid(), Epoch: eh, Name: "a", Usage: of(-1, 30)}, {UID: half.GetMeta().GetUid(), Epoch: eh, Name: "b", Usage: of(5, 40)},
+		{UID: two.GetMeta().GetUid(), Epoch: e2, Name: "a", Usage: of(1500, 10)},
+		{UID: two.GetMeta().GetUid(), Epoch: e2, Name: "b", Usage: of(500, 20)},
+		{UID: half.GetMeta().GetUid(), Epoch: eh, Name: "a", Usage: of(-1, 30)},
+		{UID: half.GetMeta().GetUid(), Epoch: eh, Name: "b", Usage: of(5, 40)},
 	}})
 	if u := w.podUsage("two"); u.GetUsage().GetMicroCpu() != 2000 || u.GetUsage().GetMemoryBytes() != 30 || len(u.GetContainers()) != 2 ||
 		u.GetContainers()[1].GetName() != "b" || u.GetContainers()[1].GetUsage().GetMemoryBytes() != 20 || u.GetNode() != "n1" ||
 		!u.GetTime().AsTime().Equal(at) || u.GetWindow().AsDuration() != 10*time.Second || u.GetPod().GetUid() != two.GetMeta().GetUid() {
 		t.Errorf("two: %v", u)
 	}
-	if u := w.podUsage("half"); u.GetUsage().MicroCpu != nil || u.GetUsage().GetMemoryBytes() != 70 || u.GetContainers()[1].GetUsage().GetMicroCpu() != 5 {
+	if u := w.podUsage("half"); u.GetUsage().MicroCpu != nil || u.GetUsage().GetMemoryBytes() != 70 ||
+		u.GetContainers()[1].GetUsage().GetMicroCpu() != 5 {
 		t.Errorf("one container with unknown CPU usage: %v", u)
 	}
 	for _, name := range []string{"none", "unbound"} {
@@ -98,11 +103,14 @@ func TestPodUsageSumsRunningContainers(t *testing.T) {
 func TestNodeUsageHasMachineAgentAndSupervisors(t *testing.T) {
 	w := serve(t)
 	for _, name := range []string{"n1", "n2"} {
-		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30}})
+		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{
+			Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30},
+		})
 	}
 	w.bind(w.create("a"), "n1")
 	w.usage.Put("n1", &usage.Report{At: time.Now(), Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: 700_000, MemoryBytes: 1 << 29},
-		Agent: spec.Usage{MicroCPU: 9000, MemoryBytes: 1 << 20}, Supervisors: spec.Usage{MicroCPU: 100, MemoryBytes: -1}, Probes: spec.ProbeLateness{Started: 10, Late: 4, Max: time.Second, Overloaded: true}})
+		Agent: spec.Usage{MicroCPU: 9000, MemoryBytes: 1 << 20}, Supervisors: spec.Usage{MicroCPU: 100, MemoryBytes: -1},
+		Probes: spec.ProbeLateness{Started: 10, Late: 4, Max: time.Second, Overloaded: true}})
 	w.usage.Put("n2", &usage.Report{At: time.Now().Add(-usage.MaxAge - time.Second), Machine: spec.Usage{MicroCPU: 1, MemoryBytes: 1}})
 	r, err := w.usages.ListNodeUsages(t.Context(), &musterv1.ListNodeUsagesRequest{})
 	if err != nil || len(r.GetNodes()) != 2 {
@@ -110,11 +118,12 @@ func TestNodeUsageHasMachineAgentAndSupervisors(t *testing.T) {
 	}
 	n := r.GetNodes()[0]
 	if n.GetName() != "n1" || n.GetMachine().GetMicroCpu() != 700_000 || n.GetAllocatable().GetMilliCpu() != 2000 || n.GetPods() != 1 ||
-		n.GetAgent().GetMemoryBytes() != 1<<20 || n.GetSupervisors().GetMicroCpu() != 100 || n.GetSupervisors().MemoryBytes != nil || n.GetProbes().GetLate() != 4 || !n.GetProbes().GetOverloaded() {
+		n.GetAgent().GetMemoryBytes() != 1<<20 || n.GetSupervisors().GetMicroCpu() != 100 || n.GetSupervisors().MemoryBytes != nil ||
+		n.GetProbes().GetLate() != 4 || !n.GetProbes().GetOverloaded() {
 		t.Errorf("n1: %v", n)
 	}
 	if n := r.GetNodes()[1]; n.GetMachine().MicroCpu != nil || n.GetTime() != nil || n.GetAllocatable().GetMilliCpu() != 2000 {
-		t.Errorf("n2, whose agent was last heard of long ago: %v", n)
+		t.Errorf("n2, with an outdated report: %v", n)
 	}
 	if r, err := w.usages.ListNodeUsages(t.Context(), &musterv1.ListNodeUsagesRequest{Name: "n2"}); err != nil || len(r.GetNodes()) != 1 {
 		t.Errorf("by name: %v, %v", r, err)
@@ -144,13 +153,15 @@ func TestAProbesCostIsMeasuredAgainstTheLimitOfItsContainer(t *testing.T) {
 		return r.GetProbes()
 	}
 	all := list()
-	if p := all[0]; p.GetPod().GetName() != "free" || p.GetAttemptsPerMinute() != 60 || p.CpuPerAttempt != nil || p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 0 || p.LimitShare != nil {
-		t.Errorf("one whose time is not measured: %v", p)
+	if p := all[0]; p.GetPod().GetName() != "free" || p.GetAttemptsPerMinute() != 60 || p.CpuPerAttempt != nil ||
+		p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 0 || p.LimitShare != nil {
+		t.Errorf("probe without CPU measurements: %v", p)
 	}
 	// 20 ms per second are 20 millicores, which is 20% of the limit of 100 millicores.
 	if p := all[1]; p.GetCpuPerAttempt().AsDuration() != 20*time.Millisecond || p.GetCpuPerMinute().AsDuration() != 1200*time.Millisecond ||
-		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 || p.GetHandler() != "exec" || p.GetNode() != "n1" {
-		t.Errorf("one with a limit: %v", p)
+		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 ||
+		p.GetHandler() != "exec" || p.GetNode() != "n1" {
+		t.Errorf("probe of a container with a limit: %v", p)
 	}
 	w.connected["n1"] = false
 	if p := list()[1]; p.AttemptsPerMinute != nil || p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 100 {

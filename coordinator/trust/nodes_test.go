@@ -114,7 +114,7 @@ func TestJoinRejectsNameOfExistingNode(t *testing.T) {
 	c.register("n1")
 	tok := token(t, c.Authority, identity.RoleNode, 0, 1)
 	if _, err := c.join(tok, "n1"); !errors.Is(err, ErrNodeExists) || !strings.Contains(err.Error(), "muster delete node n1") {
-		t.Errorf("%v, want %v and what to do", err, ErrNodeExists)
+		t.Errorf("got %v, want %v with a suggested command", err, ErrNodeExists)
 	}
 	if err := c.caller(first); err != nil {
 		t.Errorf("the node itself is refused: %v", err)
@@ -254,11 +254,11 @@ func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.clock.add(2 * nodeLife); !kept() {
-		t.Error("the series of a name that is in use is forgotten")
+		t.Error("the certificate record of an existing node was deleted")
 	}
 	c.delete("n1")
 	if c.clock.add(nodeLife - time.Second); !kept() {
-		t.Error("forgotten while the certificate is valid")
+		t.Error("the revocation was deleted while the certificate is valid")
 	}
 	if c.clock.add(time.Second); kept() {
 		t.Error("the record is never removed")

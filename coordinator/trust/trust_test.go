@@ -93,7 +93,7 @@ func TestCAIsCreatedOnce(t *testing.T) {
 	wg.Wait()
 	for _, a := range as {
 		if !a.CA().Equal(as[0].CA()) || string(a.GossipKey()) != string(as[0].GossipKey()) || a.ClusterID() != as[0].ClusterID() {
-			t.Error("two coordinators that started at once have two CAs")
+			t.Error("coordinators that started concurrently have different CAs")
 		}
 	}
 	if n := len(as[0].GossipKey()); n != 32 {
@@ -144,7 +144,7 @@ func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(ca) != string(a.CA().Raw) || tok.CAHash != identity.CAHash(a.CA()) {
-		t.Error("not the CA of the token")
+		t.Error("the CA does not match the token")
 	}
 	for _, off := range []time.Duration{-time.Hour, 0, time.Hour} {
 		p, leaf := verify(t, a, cert, c.now().Add(off), x509.ExtKeyUsageClientAuth)
@@ -216,8 +216,8 @@ func TestJoinErrors(t *testing.T) {
 		{"no secret", good.ID, "", "n2", newRequest(t, ""), ErrTokenUnknown},
 		{"used, wrong secret", used.ID, secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
 		{"revoked, wrong secret", revoked.ID, secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
-		{"an id from a path", "../ca", secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
-		{"for people", admin.ID, secretOf(admin), "n2", newRequest(t, ""), ErrTokenRole},
+		{"path as ID", "../ca", secretOf(good), "n2", newRequest(t, ""), ErrTokenUnknown},
+		{"user token", admin.ID, secretOf(admin), "n2", newRequest(t, ""), ErrTokenRole},
 		{"bad name", good.ID, secretOf(good), "Node 2", newRequest(t, ""), ErrRequest},
 		{"no name", good.ID, secretOf(good), "", newRequest(t, ""), ErrRequest},
 		{"bad request", good.ID, secretOf(good), "n2", []byte("x"), ErrRequest},
@@ -457,7 +457,7 @@ func TestCoordinatorCertificateCoversItsHosts(t *testing.T) {
 		}
 	}
 	if c.Certificate.VerifyHostname("10.1.2.4") == nil {
-		t.Error("reached under any address")
+		t.Error("the certificate is valid for an unlisted address")
 	}
 	if p := c.Principal(); p.Kind != identity.KindCoordinator || p.Name != "c1" {
 		t.Errorf("identity = %v", p)
@@ -480,7 +480,7 @@ func TestNoCertificateOutlivesTheCA(t *testing.T) {
 	c.add(caLife - time.Hour)
 	u, err := a.IssueUser("ada", identity.RoleViewer)
 	if err != nil || u.Certificate.NotAfter.After(a.CA().NotAfter) {
-		t.Errorf("until %v, the CA until %v, %v", u.Certificate.NotAfter, a.CA().NotAfter, err)
+		t.Errorf("the certificate expires at %v, the CA at %v; error %v", u.Certificate.NotAfter, a.CA().NotAfter, err)
 	}
 }
 

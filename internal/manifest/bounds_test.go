@@ -48,13 +48,13 @@ func countErrors(t *testing.T, objects []Object) int {
 		n += len(o.Errors)
 		for _, f := range o.Errors {
 			if text := f.String(); len(text) > 4*maxText {
-				t.Errorf("a finding of %d bytes", len(text))
+				t.Errorf("an error has %d bytes", len(text))
 			}
 		}
 	}
 	last := objects[len(objects)-1].Errors
 	if f := last[len(last)-1]; !strings.Contains(f.Message, "more problems are not listed") {
-		t.Errorf("the last finding is %s", f.String())
+		t.Errorf("the last error is %s, want the number of omitted errors", f.String())
 	}
 	return n
 }
@@ -86,14 +86,14 @@ func TestErrorsPerDocumentAreLimited(t *testing.T) {
 			t.Logf("%d bytes in %v", len(text), time.Since(start))
 			for _, o := range objects {
 				if !o.Failed() || o.Value != nil {
-					t.Errorf("%s failed is %v, pod %v", o.Source, o.Failed(), o.Value)
+					t.Errorf("%s: Failed() = %v, value %v; want a failure without a value", o.Source, o.Failed(), o.Value)
 				}
 			}
 			if name == "twice" { // the JSON decoder has its own limit and reports each duplicate field once
 				return
 			}
 			if n := countErrors(t, objects); n > MaxErrors+1 || name != "validation" && n < MaxErrors/2 {
-				t.Errorf("%d findings", n)
+				t.Errorf("got %d errors", n)
 			}
 		})
 	}
@@ -104,7 +104,8 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 	for i := range 60 {
 		fmt.Fprintf(&containers, `{"name":"c%d","command":["x"],"resources":{"requests":{"ephemeral-storage":1}}},`, i)
 	}
-	text := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[` + containers.String() + `{"name":"c","command":["x"]%s}]}}`
+	text := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[` +
+		containers.String() + `{"name":"c","command":["x"]%s}]}}`
 	o := decodeOne(t, fmt.Sprintf(text, ""), Options{})
 	if o.Failed() || o.Value == nil || len(o.Errors) != MaxErrors/2+1 {
 		t.Errorf("%v, %v", o.Value, lines(o.Errors))
@@ -121,7 +122,8 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 func TestItemFailsEvenIfItsErrorsAreOmitted(t *testing.T) {
 	bad := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"bad"},"a":1},`
 	good := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"good"},"spec":{"containers":[{"name":"c","command":["x"]}]}},`
-	objects, err := Decode([]byte(`{"apiVersion":"v1","kind":"List","items":[`+strings.Repeat(bad, 300)+strings.TrimSuffix(good, ",")+`]}`), "f", Options{})
+	objects, err := Decode([]byte(`{"apiVersion":"v1","kind":"List","items":[`+strings.Repeat(bad, 300)+
+		strings.TrimSuffix(good, ",")+`]}`), "f", Options{})
 	if err != nil || len(objects) != 302 {
 		t.Fatal(len(objects), err)
 	}
@@ -138,9 +140,10 @@ func TestItemFailsEvenIfItsErrorsAreOmitted(t *testing.T) {
 
 func TestLongStringsInErrorsAreTruncated(t *testing.T) {
 	long := strings.Repeat("é", 100000)
-	o := decodeOne(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})
+	o := decodeOne(t,
+		fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})
 	if !o.Failed() || len(o.Errors) < 2 || len(o.Name) > maxText+len("…") || !strings.HasSuffix(o.Name, "é…") {
-		t.Errorf("%d findings, a name of %d bytes", len(o.Errors), len(o.Name))
+		t.Errorf("got %d errors and a name of %d bytes", len(o.Errors), len(o.Name))
 	}
 	for _, l := range lines(o.Errors) {
 		if len(l) > 4*maxText {

@@ -28,15 +28,25 @@ func TestDecodeRolloutFields(t *testing.T) {
 		{`"minReadySeconds":5,"progressDeadlineSeconds":60,"revisionHistoryLimit":3,"paused":true,`, spec.DeploymentSpec{
 			MinReady: 5 * time.Second, ProgressDeadline: time.Minute, RevisionHistoryLimit: &limit, Paused: true,
 		}, nil},
-		{`"strategy":{"type":"Odd"},`, spec.DeploymentSpec{}, []string{`spec.strategy.type: Unsupported value: "Odd": supported values: "Recreate", "RollingUpdate"`}},
-		{`"strategy":{"type":"Recreate","rollingUpdate":{"maxSurge":1}},`, spec.DeploymentSpec{}, []string{"spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'"}},
+		{`"strategy":{"type":"Odd"},`, spec.DeploymentSpec{}, []string{
+			`spec.strategy.type: Unsupported value: "Odd": supported values: "Recreate", "RollingUpdate"`,
+		}},
+		{`"strategy":{"type":"Recreate","rollingUpdate":{"maxSurge":1}},`, spec.DeploymentSpec{}, []string{
+			"spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'",
+		}},
 		{`"strategy":{"rollingUpdate":{"maxSurge":"x","maxUnavailable":"101%"}},`, spec.DeploymentSpec{}, []string{
 			`spec.strategy.rollingUpdate.maxSurge: Invalid value: "x": must be an integer or percentage (e.g '5%')`,
 			`spec.strategy.rollingUpdate.maxUnavailable: Invalid value: "101%": must not be greater than 100%`,
 		}},
-		{`"strategy":{"rollingUpdate":{"maxSurge":0,"maxUnavailable":"0%"}},`, spec.DeploymentSpec{}, []string{"spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": may not be 0 when `maxSurge` is 0"}},
-		{`"minReadySeconds":600,`, spec.DeploymentSpec{}, []string{`spec.progressDeadlineSeconds: Invalid value: 600: must be greater than minReadySeconds`}},
-		{`"progressDeadlineSeconds":0,`, spec.DeploymentSpec{}, []string{`spec.progressDeadlineSeconds: Invalid value: 0: must be greater than minReadySeconds`}},
+		{`"strategy":{"rollingUpdate":{"maxSurge":0,"maxUnavailable":"0%"}},`, spec.DeploymentSpec{}, []string{
+			"spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": may not be 0 when `maxSurge` is 0",
+		}},
+		{`"minReadySeconds":600,`, spec.DeploymentSpec{}, []string{
+			`spec.progressDeadlineSeconds: Invalid value: 600: must be greater than minReadySeconds`,
+		}},
+		{`"progressDeadlineSeconds":0,`, spec.DeploymentSpec{}, []string{
+			`spec.progressDeadlineSeconds: Invalid value: 0: must be greater than minReadySeconds`,
+		}},
 		{`"minReadySeconds":-1,"revisionHistoryLimit":101,`, spec.DeploymentSpec{}, []string{
 			`spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0`,
 			`spec.revisionHistoryLimit: Invalid value: 101: must be between 0 and 100`,
@@ -74,7 +84,9 @@ func TestABudgetIsDecoded(t *testing.T) {
 			MaxUnavailable: &spec.IntOrPercent{Value: 1}, Selector: &spec.Selector{}, UnhealthyPodPolicy: spec.AlwaysAllow,
 		}, nil},
 		{`"maxUnavailable":1`, spec.PodDisruptionBudgetSpec{MaxUnavailable: &spec.IntOrPercent{Value: 1}}, nil},
-		{`"maxUnavailable":1,"minAvailable":1`, spec.PodDisruptionBudgetSpec{}, []string{`spec: Invalid value: minAvailable and maxUnavailable cannot be both set`}},
+		{`"maxUnavailable":1,"minAvailable":1`, spec.PodDisruptionBudgetSpec{}, []string{
+			`spec: Invalid value: minAvailable and maxUnavailable cannot be both set`,
+		}},
 		{``, spec.PodDisruptionBudgetSpec{}, []string{`spec.minAvailable: Required value: minAvailable or maxUnavailable`}},
 		{`"maxUnavailable":"-1%","unhealthyPodEvictionPolicy":"Never"`, spec.PodDisruptionBudgetSpec{}, []string{
 			`spec.maxUnavailable: Invalid value: "-1%": must be an integer or percentage (e.g '5%')`,
@@ -91,7 +103,7 @@ func TestABudgetIsDecoded(t *testing.T) {
 		}
 		if len(c.bad) > 0 {
 			if o.Value != nil {
-				t.Errorf("%s: there is a budget in spite of its findings", c.text)
+				t.Errorf("%s: got a budget despite errors", c.text)
 			}
 			continue
 		}

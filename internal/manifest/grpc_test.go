@@ -11,7 +11,8 @@ import (
 
 func TestAGRPCProbeHasAPortAndMayHaveAService(t *testing.T) {
 	pod := func(grpc string) string {
-		return `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"readinessProbe":{"grpc":` + grpc + `}}]}}`
+		return `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],` +
+			`"readinessProbe":{"grpc":` + grpc + `}}]}}`
 	}
 	for text, want := range map[string]spec.GRPCAction{
 		`{"port":9000}`:                        {Port: 9000},

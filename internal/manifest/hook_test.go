@@ -12,15 +12,20 @@ import (
 
 func TestDecodeLifecycleHooks(t *testing.T) {
 	pod := func(lifecycle string) string {
-		return `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"lifecycle":` + lifecycle + `}]}}`
+		return `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"lifecycle":` +
+			lifecycle + `}]}}`
 	}
 	for text, want := range map[string]spec.Container{
 		`{}`: {},
 		`{"postStart":{"exec":{"command":["warm","up"]}},"preStop":{"sleep":{"seconds":5}}}`: {
-			PostStart: &spec.Hook{Exec: &spec.ExecAction{Command: []string{"warm", "up"}}}, PreStop: &spec.Hook{Sleep: &spec.SleepAction{Duration: 5 * time.Second}},
+			PostStart: &spec.Hook{Exec: &spec.ExecAction{Command: []string{"warm", "up"}}}, PreStop: &spec.Hook{
+				Sleep: &spec.SleepAction{Duration: 5 * time.Second},
+			},
 		},
 		`{"preStop":{"httpGet":{"port":"http","path":"/bye","httpHeaders":[{"name":"A","value":"b"}]}}}`: {
-			PreStop: &spec.Hook{HTTP: &spec.HTTPAction{Port: spec.PortRef{Name: "http"}, Path: "/bye", Headers: []spec.Header{{Name: "A", Value: "b"}}}},
+			PreStop: &spec.Hook{
+				HTTP: &spec.HTTPAction{Port: spec.PortRef{Name: "http"}, Path: "/bye", Headers: []spec.Header{{Name: "A", Value: "b"}}},
+			},
 		},
 	} {
 		o := decodeOne(t, pod(text), Options{})

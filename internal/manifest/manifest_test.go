@@ -150,7 +150,9 @@ spec:
 	}
 	grace := 5 * time.Second
 	want := &spec.Pod{
-		Meta: spec.Meta{Name: "web", Namespace: "shop", Labels: map[string]string{"app": "web"}, Annotations: map[string]string{"muster.dev/failover": "stay"}},
+		Meta: spec.Meta{
+			Name: "web", Namespace: "shop", Labels: map[string]string{"app": "web"}, Annotations: map[string]string{"muster.dev/failover": "stay"},
+		},
 		Spec: spec.PodSpec{
 			Hostname: "front", RestartPolicy: spec.RestartOnFailure, NodeSelector: map[string]string{"disk": "ssd"},
 			Security:       spec.PodSecurity{Seccomp: "RuntimeDefault"},
@@ -172,8 +174,10 @@ spec:
 					InitialDelay: time.Second, Period: 2 * time.Second, Timeout: 3 * time.Second,
 					SuccessThreshold: 1, FailureThreshold: 4, TerminationGrace: &grace,
 				},
-				Readiness: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: 80}, Host: "localhost"}}, SuccessThreshold: 2},
-				Startup:   &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "-f", "/x"}}}},
+				Readiness: &spec.Probe{
+					Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: 80}, Host: "localhost"}}, SuccessThreshold: 2,
+				},
+				Startup: &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "-f", "/x"}}}},
 			}},
 		},
 	}
@@ -184,12 +188,14 @@ spec:
 
 func TestOmittedFieldsStayUnset(t *testing.T) {
 	o := decodeOne(t, minimalPod, Options{})
-	if o.Value == nil || o.Value.(*spec.Pod).Namespace != "" || o.Value.(*spec.Pod).Spec.TerminationGrace != spec.UnsetGrace || o.Value.(*spec.Pod).Spec.RestartPolicy != "" {
+	if o.Value == nil || o.Value.(*spec.Pod).Namespace != "" || o.Value.(*spec.Pod).Spec.TerminationGrace != spec.UnsetGrace ||
+		o.Value.(*spec.Pod).Spec.RestartPolicy != "" {
 		t.Errorf("%+v", o)
 	}
 	o = decodeOne(t, `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},
 		"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","command":["x"]}]}}}}`, Options{})
-	if o.Value == nil || o.Value.(*spec.Deployment).Spec.Replicas != 1 || o.Value.(*spec.Deployment).Spec.Template.Spec.TerminationGrace != spec.UnsetGrace {
+	if o.Value == nil || o.Value.(*spec.Deployment).Spec.Replicas != 1 ||
+		o.Value.(*spec.Deployment).Spec.Template.Spec.TerminationGrace != spec.UnsetGrace {
 		t.Errorf("%+v", o)
 	}
 }
@@ -224,15 +230,18 @@ func TestInvalidDocumentDoesNotAffectOthers(t *testing.T) {
 		{"duplicate key", strings.Replace(minimalPod, "metadata:", "kind: Pod\nmetadata:", 1), `key "kind" already set in map`},
 		{"duplicate key of JSON", `{"kind":"Pod","kind":"Pod"}`, `duplicate field "kind"`},
 		{"duplicate key deep in JSON", `{"kind":"Pod","spec":{"x":[{"a":1,"a":1}]}}`, `duplicate field "spec.x[0].a"`},
-		{"half a surrogate pair", `{"kind":"\ud83d x"}`, "one half of a surrogate pair"},
-		{"the other half", `{"kind":"\\\ude00"}`, "one half of a surrogate pair"},
-		{"surrogates in disorder", `{"kind":"\ud83d\ud83d"}`, "one half of a surrogate pair"},
-		{"a comma too many after a surrogate pair", `{"kind":"\ud83d\ude00",,}`, "; as JSON: invalid character ','"},
-		{"too large", minimalPod + "# " + strings.Repeat("x", MaxDocument), fmt.Sprintf("Too long: %d bytes; a document has at most 2097152 (2 MiB)", MaxDocument+len(minimalPod)+len("---\n# \n"))},
+		{"lone high surrogate", `{"kind":"\ud83d x"}`, "one half of a surrogate pair"},
+		{"lone low surrogate", `{"kind":"\\\ude00"}`, "one half of a surrogate pair"},
+		{"two high surrogates", `{"kind":"\ud83d\ud83d"}`, "one half of a surrogate pair"},
+		{"extra comma after a surrogate pair", `{"kind":"\ud83d\ude00",,}`, "; as JSON: invalid character ','"},
+		{
+			"too large", minimalPod + "# " + strings.Repeat("x", MaxDocument),
+			fmt.Sprintf("Too long: %d bytes; a document has at most 2097152 (2 MiB)", MaxDocument+len(minimalPod)+len("---\n# \n")),
+		},
 		{"a list", "[1]", "a manifest is an object"},
 		{"a word", "hello", "a manifest is an object"},
 		{"an alias bomb", "a: &a " + strings.Repeat("x", 100000) + "\nb: [" + strings.Repeat("*a,", 100) + "]", "with its aliases written out"},
-		{"after the end", "a: 1\n...\nb: 2", "there is more after the object"},
+		{"text after the document end", "a: 1\n...\nb: 2", "there is more after the object"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			objects, err := Decode([]byte("---\n"+minimalPod+"---\n---\n"+c.bad+"\n---"+minimalPod), "f", Options{})
@@ -327,7 +336,7 @@ func fillLeaf(v reflect.Value) {
 		v.SetUint(1)
 	case reflect.Struct:
 	default:
-		panic("no filling for " + v.Type().String())
+		panic("cannot fill a value of type " + v.Type().String())
 	}
 }
 
@@ -363,14 +372,14 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 					// The change must come from the field itself, not from the presence of its parents.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
 					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
-						t.Errorf("%s is dropped in silence", path)
+						t.Errorf("%s is dropped silently", path)
 						return
 					}
 					changed++
 				})
-				t.Logf("%d fields: %d converted, %d found", seen, changed, found)
+				t.Logf("%d fields: %d converted, %d reported", seen, changed, found)
 				if threshold := map[string]int{"Pod": 50, "Deployment": 50}[c.Kind]; changed < max(threshold, 5) || found < max(threshold, 5) {
-					t.Error("the walk saw too little")
+					t.Error("too few fields were tested")
 				}
 			})
 		}
@@ -459,7 +468,7 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 		}
 	})
 	if seen < 40 {
-		t.Errorf("the walk saw %d fields", seen)
+		t.Errorf("only %d fields were tested", seen)
 	}
 }
 
@@ -564,6 +573,6 @@ func TestValidationMatchesKubernetes(t *testing.T) {
 		}
 	}
 	if failed < 15 {
-		t.Errorf("only %d pods are wrong", failed)
+		t.Errorf("only %d test pods are invalid", failed)
 	}
 }

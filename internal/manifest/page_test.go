@@ -106,7 +106,8 @@ func generated() string {
 			fmt.Fprintf(&b, "\n%s\n", strings.Join(same, " "))
 		}
 	}
-	b.WriteString("\n### Accepted values of refused fields\n\nEmpty lists are accepted too, and so are `false` and `\"\"` where they are the default.\n\n")
+	b.WriteString("\n### Accepted values of refused fields\n\n" +
+		"Empty lists are accepted too, and so are `false` and `\"\"` where they are the default.\n\n")
 	b.WriteString("| field | values |\n|---|---|\n")
 	for _, field := range slices.Sorted(maps.Keys(acceptedValues)) {
 		fmt.Fprintf(&b, "| `%s` | `%s` |\n", field, strings.Join(acceptedValues[field], "`, `"))
@@ -143,7 +144,7 @@ func TestDocsListEveryField(t *testing.T) {
 		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {
 			n++
 			if _, ok := supportOf(strings.ReplaceAll(strings.ReplaceAll(path, "[0]", ""), "[]", ""), k.fields()); !ok {
-				t.Errorf("%s: what becomes of %s?", k.Kind, path)
+				t.Errorf("%s: the page does not cover %s", k.Kind, path)
 			}
 		})
 		if n < 10 {

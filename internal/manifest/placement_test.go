@@ -55,13 +55,18 @@ spec:
 		Affinity: spec.Affinity{
 			Node: spec.NodeAffinity{
 				Required: &spec.NodeSelector{Terms: []spec.NodeTerm{{
-					Labels: []spec.NodeRequirement{{Key: "disk", Operator: spec.NodeIn, Values: []string{"ssd", "nvme"}}, {Key: "cores", Operator: spec.NodeGt, Values: []string{"8"}}},
+					Labels: []spec.NodeRequirement{
+						{Key: "disk", Operator: spec.NodeIn, Values: []string{"ssd", "nvme"}}, {Key: "cores", Operator: spec.NodeGt, Values: []string{"8"}},
+					},
 					Fields: []spec.NodeRequirement{{Key: "metadata.name", Operator: spec.NodeNotIn, Values: []string{"n1"}}},
 				}}},
-				Preferred: []spec.PreferredNodeTerm{{Weight: 7, Term: spec.NodeTerm{Labels: []spec.NodeRequirement{{Key: "fast", Operator: spec.NodeExists}}}}},
+				Preferred: []spec.PreferredNodeTerm{
+					{Weight: 7, Term: spec.NodeTerm{Labels: []spec.NodeRequirement{{Key: "fast", Operator: spec.NodeExists}}}},
+				},
 			},
 			Pod: spec.PodAffinity{Required: []spec.PodTerm{{
-				TopologyKey: "topology.kubernetes.io/zone", Namespaces: []string{"data"}, Selector: &spec.Selector{Labels: map[string]string{"app": "db"}},
+				TopologyKey: "topology.kubernetes.io/zone", Namespaces: []string{"data"},
+				Selector: &spec.Selector{Labels: map[string]string{"app": "db"}},
 			}}},
 			PodAnti: spec.PodAffinity{Preferred: []spec.WeightedPodTerm{{Weight: 100, Term: spec.PodTerm{
 				TopologyKey: "kubernetes.io/hostname", AllNamespaces: true,

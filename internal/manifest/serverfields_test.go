@@ -34,7 +34,8 @@ func TestServerFieldsAreKeptForComparison(t *testing.T) {
 		t.Fatalf("%v, %+v", err, objects)
 	}
 	var live any
-	text := `{"metadata":{"uid":"u1","resourceVersion":"8","generation":1},"spec":{"nodeName":"n1"},"status":{"phase":"Running","muster":{"epoch":5}}}`
+	text := `{"metadata":{"uid":"u1","resourceVersion":"8","generation":1},"spec":{"nodeName":"n1"},` +
+		`"status":{"phase":"Running","muster":{"epoch":5}}}`
 	if err := json.Unmarshal([]byte(text), &live); err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +57,8 @@ func TestServerFieldsAreReportedByDefault(t *testing.T) {
 	if err != nil || !objects[0].Failed() || objects[0].ServerFields != nil {
 		t.Fatalf("%v, %+v", err, objects)
 	}
-	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Not built yet") || !strings.Contains(got, "status.muster: ") {
+	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Not built yet") ||
+		!strings.Contains(got, "status.muster: ") {
 		t.Error(got)
 	}
 }
@@ -73,7 +75,9 @@ func TestNodeNameIsAServerFieldOnlyForPods(t *testing.T) {
 }
 
 func TestPrintedListDecodesWithoutWarnings(t *testing.T) {
-	text := `{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"9"},"items":[{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","uid":"u"},"spec":{"containers":[{"name":"c","command":["x"]}]},"status":{"muster":{}}}]}`
+	text := `{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"9"},"items":[` +
+		`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","uid":"u"},` +
+		`"spec":{"containers":[{"name":"c","command":["x"]}]},"status":{"muster":{}}}]}`
 	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
 	if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || len(objects[0].ServerFields) != 2 {
 		t.Errorf("%v, %+v", err, objects)
@@ -84,7 +88,9 @@ func TestListMayExceedTheDocumentLimit(t *testing.T) {
 	var items []any
 	for i := range 1000 {
 		items = append(items, map[string]any{
-			"apiVersion": "v1", "kind": "Pod", "metadata": map[string]any{"name": fmt.Sprintf("p%d", i), "annotations": map[string]any{"note": strings.Repeat("x", 3000)}},
+			"apiVersion": "v1", "kind": "Pod", "metadata": map[string]any{
+				"name": fmt.Sprintf("p%d", i), "annotations": map[string]any{"note": strings.Repeat("x", 3000)},
+			},
 			"spec": map[string]any{"containers": []any{map[string]any{"name": "c", "command": []any{"x"}}}},
 		})
 	}
@@ -108,7 +114,8 @@ func TestListMayExceedTheDocumentLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	objects, err := Decode(j, "long", Options{})
-	if err != nil || len(objects) != 3 || objects[0].Value == nil || objects[1].Value != nil || !objects[1].Failed() || objects[2].Value == nil {
+	if err != nil || len(objects) != 3 || objects[0].Value == nil || objects[1].Value != nil ||
+		!objects[1].Failed() || objects[2].Value == nil {
 		t.Errorf("one long item: %+v, %v", objects, err)
 	}
 }
@@ -126,7 +133,8 @@ func TestInvalidSecretDataIsRejectedWithoutShowingIt(t *testing.T) {
 	}
 	for _, data := range []string{"hidden!", "7", "[1]"} {
 		o := decode(data)
-		if got := strings.Join(lines(o.Errors), "\n"); !strings.HasPrefix(got, "data[a]: Invalid value: must be base64") || strings.Contains(got, "hidden!") {
+		if got := strings.Join(lines(o.Errors), "\n"); !strings.HasPrefix(got, "data[a]: Invalid value: must be base64") ||
+			strings.Contains(got, "hidden!") {
 			t.Errorf("%s: %s", data, got)
 		}
 	}

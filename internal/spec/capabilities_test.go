@@ -19,12 +19,12 @@ func TestEffectiveCapabilitiesApplyAddAndDropToDefaults(t *testing.T) {
 		want      spec.CapabilitySet
 	}{
 		"defaults":                    {"", "", usual},
-		"one more":                    {"SYS_ADMIN", "", usual | admin},
-		"one less":                    {"", "CHOWN", usual &^ chown},
+		"add one":                     {"SYS_ADMIN", "", usual | admin},
+		"drop one":                    {"", "CHOWN", usual &^ chown},
 		"none":                        {"", "ALL", 0},
 		"all":                         {"ALL", "", all},
 		"all but one":                 {"ALL", "CHOWN", all &^ chown},
-		"one alone":                   {"SYS_ADMIN", "ALL", admin},
+		"drop all, add one":           {"SYS_ADMIN", "ALL", admin},
 		"added and dropped: dropped":  {"SYS_ADMIN", "SYS_ADMIN", usual},
 		"ALL added and dropped: none": {"ALL", "ALL", 0},
 	} {

@@ -25,18 +25,31 @@ func TestHookValidationMatchesKubernetes(t *testing.T) {
 		change func(*spec.Pod)
 		want   []string
 	}{
-		"no handler":           {postStart(&spec.Hook{}), []string{c + "postStart: Required value: must specify a handler type"}},
-		"no command":           {preStop(&spec.Hook{Exec: &spec.ExecAction{}}), []string{c + "preStop.exec.command: Required value"}},
-		"path and scheme":      {preStop(&spec.Hook{HTTP: &get}), nil},
-		"two handlers":         {preStop(&spec.Hook{Exec: &spec.ExecAction{Command: []string{"x"}}, Sleep: &spec.SleepAction{}}), []string{c + "preStop.sleep: Forbidden: may not specify more than 1 handler type"}},
-		"no port":              {postStart(&spec.Hook{HTTP: &spec.HTTPAction{}}), []string{c + "postStart.httpGet.port: Invalid value: 0: must be between 1 and 65535, inclusive"}},
-		"another host":         {postStart(&spec.Hook{HTTP: &spec.HTTPAction{Port: get.Port, Host: "10.0.0.1"}}), []string{c + `postStart.httpGet.host: Forbidden: "10.0.0.1": must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host`}},
-		"all of the grace":     {preStop(sleep(30 * time.Second)), nil},
-		"no sleep":             {postStart(sleep(0)), nil},
-		"more than the grace":  {preStop(sleep(31 * time.Second)), []string{c + "preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)"}},
-		"negative sleep":       {postStart(sleep(-time.Second)), []string{c + "postStart.sleep: Invalid value: -1: must be non-negative and less than terminationGracePeriodSeconds (30)"}},
-		"of an init container": {initial(""), []string{"spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers without restartPolicy=Always"}},
-		"of a sidecar":         {initial(spec.RestartAlways), nil},
+		"no handler":      {postStart(&spec.Hook{}), []string{c + "postStart: Required value: must specify a handler type"}},
+		"no command":      {preStop(&spec.Hook{Exec: &spec.ExecAction{}}), []string{c + "preStop.exec.command: Required value"}},
+		"path and scheme": {preStop(&spec.Hook{HTTP: &get}), nil},
+		"two handlers": {preStop(&spec.Hook{Exec: &spec.ExecAction{Command: []string{"x"}}, Sleep: &spec.SleepAction{}}), []string{
+			c + "preStop.sleep: Forbidden: may not specify more than 1 handler type",
+		}},
+		"no port": {postStart(&spec.Hook{HTTP: &spec.HTTPAction{}}), []string{
+			c + "postStart.httpGet.port: Invalid value: 0: must be between 1 and 65535, inclusive",
+		}},
+		"another host": {postStart(&spec.Hook{HTTP: &spec.HTTPAction{Port: get.Port, Host: "10.0.0.1"}}), []string{
+			c + `postStart.httpGet.host: Forbidden: "10.0.0.1": must be the pod's own address or loopback; allow other hosts ` +
+				`with the coordinator's --allow-probe-host`,
+		}},
+		"sleep equals grace period": {preStop(sleep(30 * time.Second)), nil},
+		"no sleep":                  {postStart(sleep(0)), nil},
+		"sleep exceeds grace period": {preStop(sleep(31 * time.Second)), []string{
+			c + "preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)",
+		}},
+		"negative sleep": {postStart(sleep(-time.Second)), []string{
+			c + "postStart.sleep: Invalid value: -1: must be non-negative and less than terminationGracePeriodSeconds (30)",
+		}},
+		"init container": {
+			initial(""), []string{"spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers without restartPolicy=Always"},
+		},
+		"sidecar": {initial(spec.RestartAlways), nil},
 	} {
 		t.Run(name, func(t *testing.T) { checkPod(t, x.change, spec.Options{}, x.want...) })
 	}
@@ -55,6 +68,6 @@ func TestHookValidationMatchesKubernetes(t *testing.T) {
 		paths = append(paths, f.Path)
 	}
 	if want := c + "postStart.httpGet.scheme"; !slices.Contains(paths, want) {
-		t.Errorf("changed %q, want %s among it", paths, want)
+		t.Errorf("changed fields %q do not include %s", paths, want)
 	}
 }

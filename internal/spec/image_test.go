@@ -24,10 +24,10 @@ func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
 	}
 	c.ImagePullPolicy, p.Spec.ImagePullSecrets = PullNever, []string{"login"}
 	if found := ValidatePodUpdate(stored, p); len(found) != 0 {
-		t.Errorf("setting fields that were dropped: %v", found)
+		t.Errorf("setting fields that older versions dropped: %v", found)
 	}
 	if found := ValidatePodUpdate(p, stored); len(found) != 2 {
-		t.Errorf("changing them later: %v, want 2 errs", found)
+		t.Errorf("changing those fields again: %v, want 2 errors", found)
 	}
 }
 
@@ -40,13 +40,15 @@ func TestRootInsideAnImageIsNotPrivileged(t *testing.T) {
 		spec PodSpec
 		free bool
 	}{
-		"images alone":            {PodSpec{Security: root, Containers: []Container{adds("app", "CHOWN")}}, true},
-		"mixed, the image's root": {PodSpec{Containers: []Container{adds("app", "SETUID"), {}}}, true},
-		"mixed, the pod's root":   {PodSpec{Security: root, InitContainers: []Container{{}}, Containers: []Container{{Image: "app"}}}, false},
-		"mixed, the host's root":  {PodSpec{Containers: []Container{{Image: "app"}, adds("", "CHOWN")}}, false},
-		"beyond the default set":  {PodSpec{Containers: []Container{adds("app", "SYS_ADMIN")}}, false},
-		"all capabilities":        {PodSpec{Containers: []Container{adds("app", "ALL")}}, false},
-		"the node's namespaces":   {PodSpec{HostPID: true, Containers: []Container{{Image: "app"}}}, false},
+		"only image containers":                  {PodSpec{Security: root, Containers: []Container{adds("app", "CHOWN")}}, true},
+		"mixed pod, root in the image container": {PodSpec{Containers: []Container{adds("app", "SETUID"), {}}}, true},
+		"mixed pod, root for the whole pod": {
+			PodSpec{Security: root, InitContainers: []Container{{}}, Containers: []Container{{Image: "app"}}}, false,
+		},
+		"mixed pod, root in the host container": {PodSpec{Containers: []Container{{Image: "app"}, adds("", "CHOWN")}}, false},
+		"non-default capability":                {PodSpec{Containers: []Container{adds("app", "SYS_ADMIN")}}, false},
+		"all capabilities":                      {PodSpec{Containers: []Container{adds("app", "ALL")}}, false},
+		"the node's namespaces":                 {PodSpec{HostPID: true, Containers: []Container{{Image: "app"}}}, false},
 	} {
 		if run, ignore := tt.spec.Privilege(true), tt.spec.Privilege(false); (run == "") != tt.free || ignore == "" {
 			t.Errorf("%s: privilege %q if images run, otherwise %q", name, run, ignore)

@@ -60,7 +60,7 @@ func TestRestartLimitNeedsMinimumReplicas(t *testing.T) {
 	}
 	d.DeleteTime = time.Unix(1, 0)
 	if _, on := d.RestartLimit(); on {
-		t.Error("it is on while the Deployment is deleted")
+		t.Error("the limit is enabled while the Deployment is being deleted")
 	}
 }
 

@@ -31,7 +31,9 @@ func TestDefaultsAreThoseOfKubernetes(t *testing.T) {
 				Handler: spec.Handler{HTTP: &spec.HTTPAction{Scheme: "HTTP", Path: "/", Port: spec.PortRef{Number: 80}}},
 				Period:  10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3,
 			},
-			Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 1, MemoryBytes: 3}, Limits: spec.ResourceList{MilliCPU: 2, MemoryBytes: 3}},
+			Resources: spec.Resources{
+				Requests: spec.ResourceList{MilliCPU: 1, MemoryBytes: 3}, Limits: spec.ResourceList{MilliCPU: 2, MemoryBytes: 3},
+			},
 		}},
 	}}
 	if diff := cmp.Diff(want, p); diff != "" {
@@ -70,21 +72,26 @@ func TestProbeOverridesGiveSubSecondTimes(t *testing.T) {
 	exec := spec.Handler{Exec: &spec.ExecAction{Command: []string{"x"}}}
 	p.Spec.Containers[0].Liveness = &spec.Probe{Handler: exec, Period: time.Hour}
 	p.Spec.Containers[0].Readiness = &spec.Probe{Handler: exec}
-	p.Annotations = map[string]string{spec.AnnotationProbeOverride: " c.liveness:period=200ms   timeout=100ms ; c.readiness: initialDelay=50ms;; "}
+	p.Annotations = map[string]string{
+		spec.AnnotationProbeOverride: " c.liveness:period=200ms   timeout=100ms ; c.readiness: initialDelay=50ms;; ",
+	}
 	check(t, spec.DefaultPod(p))
 	l, r := p.Spec.Containers[0].Liveness, p.Spec.Containers[0].Readiness
-	if l.Period != 200*time.Millisecond || l.Timeout != 100*time.Millisecond || r.InitialDelay != 50*time.Millisecond || r.Period != 10*time.Second {
+	if l.Period != 200*time.Millisecond || l.Timeout != 100*time.Millisecond ||
+		r.InitialDelay != 50*time.Millisecond || r.Period != 10*time.Second {
 		t.Errorf("%+v, %+v", l, r)
 	}
 	const at = "metadata.annotations[probe.muster.dev/override]: Invalid value: "
 	for text, want := range map[string][]string{
-		"":                                  nil,
-		"nonsense":                          {at + `"nonsense": must be CONTAINER.KIND: NAME=DURATION …`},
-		"c: period=1s":                      {at + `"c: period=1s": must be CONTAINER.KIND: NAME=DURATION …`},
-		"d.liveness: period=1s":             {at + `"d.liveness: period=1s": there is no liveness probe of a container "d"`},
-		"c.startup: period=1s":              {at + `"c.startup: period=1s": there is no startup probe of a container "c"`},
-		"c.liveness: period=fast colour=1s": {at + `"period=fast": must be a duration such as 200ms`, at + `"colour=1s": must be period, timeout or initialDelay`},
-		"c.liveness: period":                {at + `"period": must be a duration such as 200ms`},
+		"":                      nil,
+		"nonsense":              {at + `"nonsense": must be CONTAINER.KIND: NAME=DURATION …`},
+		"c: period=1s":          {at + `"c: period=1s": must be CONTAINER.KIND: NAME=DURATION …`},
+		"d.liveness: period=1s": {at + `"d.liveness: period=1s": there is no liveness probe of a container "d"`},
+		"c.startup: period=1s":  {at + `"c.startup: period=1s": there is no startup probe of a container "c"`},
+		"c.liveness: period=fast colour=1s": {
+			at + `"period=fast": must be a duration such as 200ms`, at + `"colour=1s": must be period, timeout or initialDelay`,
+		},
+		"c.liveness: period": {at + `"period": must be a duration such as 200ms`},
 	} {
 		p.Annotations[spec.AnnotationProbeOverride] = text
 		check(t, spec.DefaultPod(p), want...)
@@ -183,7 +190,10 @@ func TestParseSelectorAcceptsKubectlSyntax(t *testing.T) {
 			t.Errorf("%q: empty is %v", text, s.Empty())
 		}
 	}
-	for _, bad := range []string{",", "app=web,", "=web", "!", "app in web", "app in (web", "app in web)", "app near (web)", "app web", "a b=c", "app=w eb", "app>1", "app in (web),,tier", "a/b/c", ")", "(", "app in (web))", "app=web)"} {
+	for _, bad := range []string{
+		",", "app=web,", "=web", "!", "app in web", "app in (web", "app in web)", "app near (web)", "app web", "a b=c", "app=w eb",
+		"app>1", "app in (web),,tier", "a/b/c", ")", "(", "app in (web))", "app=web)",
+	} {
 		if s, err := spec.ParseSelector(bad); err == nil {
 			t.Errorf("%q is read as %+v", bad, s)
 		}

@@ -12,6 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// Error messages that many cases expect.
+const (
+	alphanumericEnds = ", and must start and end with an alphanumeric character"
+	badKey           = "name part must be 1 to 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
+	badValue         = "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
+	badName          = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-'" + alphanumericEnds
+)
+
 // web returns a pod that is valid after defaulting.
 func web() *spec.Pod {
 	return &spec.Pod{Meta: spec.Meta{Name: "web"}, Spec: spec.PodSpec{
@@ -79,21 +87,37 @@ func TestInvalidProbesAreRejected(t *testing.T) {
 		change func(*spec.Pod)
 		want   []string
 	}{
-		{"2.1 all left out", liveness(func(*spec.Probe) {}), nil},
-		{"2.1 initial delay", liveness(func(p *spec.Probe) { p.InitialDelay = -time.Second }), []string{c + "livenessProbe.initialDelaySeconds: Invalid value: -1" + negative}},
-		{"2.1 timeout", liveness(func(p *spec.Probe) { p.Timeout = -2 * time.Second }), []string{c + "livenessProbe.timeoutSeconds: Invalid value: -2" + negative}},
-		{"2.1 period", liveness(func(p *spec.Probe) { p.Period = -3 * time.Second }), []string{c + "livenessProbe.periodSeconds: Invalid value: -3" + negative}},
-		{"2.1 failure threshold", liveness(func(p *spec.Probe) { p.FailureThreshold = -4 }), []string{c + "livenessProbe.failureThreshold: Invalid value: -4" + negative}},
+		{"2.1 all defaults", liveness(func(*spec.Probe) {}), nil},
+		{"2.1 initial delay", liveness(func(p *spec.Probe) { p.InitialDelay = -time.Second }), []string{
+			c + "livenessProbe.initialDelaySeconds: Invalid value: -1" + negative,
+		}},
+		{"2.1 timeout", liveness(func(p *spec.Probe) { p.Timeout = -2 * time.Second }), []string{
+			c + "livenessProbe.timeoutSeconds: Invalid value: -2" + negative,
+		}},
+		{"2.1 period", liveness(func(p *spec.Probe) { p.Period = -3 * time.Second }), []string{
+			c + "livenessProbe.periodSeconds: Invalid value: -3" + negative,
+		}},
+		{"2.1 failure threshold", liveness(func(p *spec.Probe) { p.FailureThreshold = -4 }), []string{
+			c + "livenessProbe.failureThreshold: Invalid value: -4" + negative,
+		}},
 		{"2.1 success threshold of readiness", probed(spec.Readiness, func(p *spec.Probe) { p.SuccessThreshold = 5 }), nil},
-		{"2.1 success threshold of liveness", liveness(func(p *spec.Probe) { p.SuccessThreshold = 2 }), []string{c + "livenessProbe.successThreshold: Invalid value: 2: must be 1"}},
-		{"2.1 success threshold of startup", probed(spec.Startup, func(p *spec.Probe) { p.SuccessThreshold = 2 }), []string{c + "startupProbe.successThreshold: Invalid value: 2: must be 1"}},
+		{"2.1 success threshold of liveness", liveness(func(p *spec.Probe) { p.SuccessThreshold = 2 }), []string{
+			c + "livenessProbe.successThreshold: Invalid value: 2: must be 1",
+		}},
+		{"2.1 success threshold of startup", probed(spec.Startup, func(p *spec.Probe) { p.SuccessThreshold = 2 }), []string{
+			c + "startupProbe.successThreshold: Invalid value: 2: must be 1",
+		}},
 		{"2.2 negative and not 1", liveness(func(p *spec.Probe) { p.SuccessThreshold = -1 }), []string{
 			c + "livenessProbe.successThreshold: Invalid value: -1" + negative, c + "livenessProbe.successThreshold: Invalid value: -1: must be 1",
 		}},
 		{"2.2 no upper limits", liveness(func(p *spec.Probe) { p.Period, p.FailureThreshold = 68*365*24*time.Hour, 1<<31-1 }), nil},
-		{"2.3 grace of 0", liveness(grace(0)), []string{c + "livenessProbe.terminationGracePeriodSeconds: Invalid value: 0: must be greater than 0"}},
+		{"2.3 grace of 0", liveness(grace(0)), []string{
+			c + "livenessProbe.terminationGracePeriodSeconds: Invalid value: 0: must be greater than 0",
+		}},
 		{"2.3 grace larger than the pod's", liveness(grace(time.Hour)), nil},
-		{"2.1 grace of readiness", probed(spec.Readiness, grace(time.Second)), []string{c + "readinessProbe.terminationGracePeriodSeconds: Invalid value: 1: must not be set for readinessProbes"}},
+		{"2.1 grace of readiness", probed(spec.Readiness, grace(time.Second)), []string{
+			c + "readinessProbe.terminationGracePeriodSeconds: Invalid value: 1: must not be set for readinessProbes",
+		}},
 		{"2.1 no handler", handled(spec.Handler{}), []string{c + "livenessProbe: Required value: must specify a handler type"}},
 		{"2.4 the first handler counts", handled(spec.Handler{
 			Exec: &spec.ExecAction{}, HTTP: &spec.HTTPAction{}, TCP: &spec.TCPAction{}, GRPC: &spec.GRPCAction{},
@@ -108,19 +132,39 @@ func TestInvalidProbesAreRejected(t *testing.T) {
 		{"2.4 largest port", tcp(spec.PortRef{Number: 65535}), nil},
 		{"2.5 a port name need not exist", tcp(spec.PortRef{Name: "nowhere"}), nil},
 		{"2.4 15 characters", tcp(spec.PortRef{Name: strings.Repeat("a", 15)}), nil},
-		{"2.4 16 characters", tcp(spec.PortRef{Name: strings.Repeat("a", 16)}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "aaaaaaaaaaaaaaaa": must be no more than 15 characters`}},
-		{"2.4 digits alone", tcp(spec.PortRef{Name: "8080"}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "8080": must contain at least one letter (a-z)`}},
-		{"2.4 capital", tcp(spec.PortRef{Name: "Web"}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "Web": must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)`}},
-		{"2.4 two hyphens", tcp(spec.PortRef{Name: "a--b"}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "a--b": must not contain consecutive hyphens`}},
-		{"2.4 hyphen first", tcp(spec.PortRef{Name: "-a"}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "-a": must not begin or end with a hyphen`}},
-		{"2.4 hyphen last", tcp(spec.PortRef{Name: "a-"}), []string{c + `livenessProbe.tcpSocket.port: Invalid value: "a-": must not begin or end with a hyphen`}},
-		{"2.4 scheme", http(spec.HTTPAction{Port: port, Scheme: "https"}), []string{c + `livenessProbe.httpGet.scheme: Unsupported value: "https": supported values: "HTTP", "HTTPS"`}},
-		{"2.4 headers", http(spec.HTTPAction{Port: port, Headers: []spec.Header{{Name: "X-A", Value: "any\x00thing"}, {Name: "X-A"}, {Name: "a b"}, {}}}), []string{
-			c + `livenessProbe.httpGet.httpHeaders: Invalid value: "a b": a valid HTTP header must consist of alphanumeric characters or '-'`,
-			c + `livenessProbe.httpGet.httpHeaders: Invalid value: "": a valid HTTP header must consist of alphanumeric characters or '-'`,
+		{"2.4 16 characters", tcp(spec.PortRef{Name: strings.Repeat("a", 16)}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "aaaaaaaaaaaaaaaa": must be no more than 15 characters`,
 		}},
-		{"2.4 grpc without a port", handled(spec.Handler{GRPC: &spec.GRPCAction{}}), []string{c + "livenessProbe.grpc.port: Invalid value: 0" + badPort}},
-		{"2.4 grpc port too large", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 65536}}), []string{c + "livenessProbe.grpc.port: Invalid value: 65536" + badPort}},
+		{"2.4 digits alone", tcp(spec.PortRef{Name: "8080"}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "8080": must contain at least one letter (a-z)`,
+		}},
+		{"2.4 capital", tcp(spec.PortRef{Name: "Web"}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "Web": must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)`,
+		}},
+		{"2.4 two hyphens", tcp(spec.PortRef{Name: "a--b"}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "a--b": must not contain consecutive hyphens`,
+		}},
+		{"2.4 hyphen first", tcp(spec.PortRef{Name: "-a"}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "-a": must not begin or end with a hyphen`,
+		}},
+		{"2.4 hyphen last", tcp(spec.PortRef{Name: "a-"}), []string{
+			c + `livenessProbe.tcpSocket.port: Invalid value: "a-": must not begin or end with a hyphen`,
+		}},
+		{"2.4 scheme", http(spec.HTTPAction{Port: port, Scheme: "https"}), []string{
+			c + `livenessProbe.httpGet.scheme: Unsupported value: "https": supported values: "HTTP", "HTTPS"`,
+		}},
+		{"2.4 headers",
+			http(spec.HTTPAction{Port: port, Headers: []spec.Header{{Name: "X-A", Value: "any\x00thing"}, {Name: "X-A"}, {Name: "a b"}, {}}}),
+			[]string{
+				c + `livenessProbe.httpGet.httpHeaders: Invalid value: "a b": a valid HTTP header must consist of alphanumeric characters or '-'`,
+				c + `livenessProbe.httpGet.httpHeaders: Invalid value: "": a valid HTTP header must consist of alphanumeric characters or '-'`,
+			}},
+		{"2.4 grpc without a port", handled(spec.Handler{GRPC: &spec.GRPCAction{}}), []string{
+			c + "livenessProbe.grpc.port: Invalid value: 0" + badPort,
+		}},
+		{"2.4 grpc port too large", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 65536}}), []string{
+			c + "livenessProbe.grpc.port: Invalid value: 65536" + badPort,
+		}},
 		{"2.4 unknown grpc mode", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "mTLS"}}),
 			[]string{c + `livenessProbe.grpc.mode: Unsupported value: "mTLS": supported values: "Plaintext", "TLS"`}},
 		{"2.4 grpc in plaintext", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "Plaintext"}}), nil},
@@ -129,14 +173,23 @@ func TestInvalidProbesAreRejected(t *testing.T) {
 			[]string{c + `livenessProbe.httpGet.protocol: Unsupported value: "HTTP3": supported values: "HTTP1", "HTTP2"`}},
 		{"2.4 HTTP2 with TLS", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Scheme: "HTTPS", Protocol: "HTTP2"}}),
 			[]string{c + `livenessProbe.httpGet.protocol: Invalid value: "HTTP2": is only supported with HTTP (H2C)`}},
-		{"2.4 HTTP2 elsewhere", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Host: "127.0.0.1", Protocol: "HTTP2"}}),
+		{"2.4 HTTP2 with a host", handled(spec.Handler{
+			HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Host: "127.0.0.1", Protocol: "HTTP2"},
+		}),
 			[]string{c + "livenessProbe.httpGet.host: Invalid value: \"127.0.0.1\": must be empty when `protocol` is \"HTTP2\""}},
 		{"2.4 HTTP2 without TLS", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Protocol: "HTTP2"}}), nil},
-		{"2.4 HTTP1 with TLS", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Scheme: "HTTPS", Protocol: "HTTP1"}}), nil},
+		{
+			"2.4 HTTP1 with TLS",
+			handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Scheme: "HTTPS", Protocol: "HTTP1"}}), nil,
+		},
 		{"2.4 grpc", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 65535, Service: "any thing"}}), nil},
 		{"shortest period and timeout", liveness(func(p *spec.Probe) { p.Period, p.Timeout = 100*time.Millisecond, time.Millisecond }), nil},
-		{"too short a period", liveness(func(p *spec.Probe) { p.Period = 99 * time.Millisecond }), []string{c + `livenessProbe.periodSeconds: Invalid value: "99ms": must be at least 100ms`}},
-		{"too short a timeout", liveness(func(p *spec.Probe) { p.Timeout = 999 * time.Microsecond }), []string{c + `livenessProbe.timeoutSeconds: Invalid value: "999µs": must be at least 1ms`}},
+		{"too short a period", liveness(func(p *spec.Probe) { p.Period = 99 * time.Millisecond }), []string{
+			c + `livenessProbe.periodSeconds: Invalid value: "99ms": must be at least 100ms`,
+		}},
+		{"too short a timeout", liveness(func(p *spec.Probe) { p.Timeout = 999 * time.Microsecond }), []string{
+			c + `livenessProbe.timeoutSeconds: Invalid value: "999µs": must be at least 1ms`,
+		}},
 	} {
 		t.Run(x.name, func(t *testing.T) { checkPod(t, x.change, spec.Options{}, x.want...) })
 	}
@@ -150,7 +203,8 @@ func TestProbeHostIsLimitedToPodAndLoopback(t *testing.T) {
 		allowed bool
 	}{
 		{"", true}, {"localhost", true}, {"127.0.0.1", true}, {"127.77.3.4", true}, {"::1", true}, {"10.1.2.3", true},
-		{"10.2.0.1", false}, {"169.254.169.254", false}, {"0.0.0.0", false}, {"::", false}, {"example.org", false}, {"localhost.example.org", false},
+		{"10.2.0.1", false}, {"169.254.169.254", false}, {"0.0.0.0", false}, {"::", false},
+		{"example.org", false}, {"localhost.example.org", false},
 		{"127.1", false}, {"2130706433", false}, {"[::1]", false}, {" 127.0.0.1", false},
 	} {
 		for handler, h := range map[string]spec.Handler{
@@ -171,10 +225,7 @@ func TestProbeHostIsLimitedToPodAndLoopback(t *testing.T) {
 }
 
 func TestPodErrorsNameTheField(t *testing.T) {
-	const (
-		c     = "spec.containers[0]."
-		label = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character"
-	)
+	const c = "spec.containers[0]."
 	rules := func(n int) func(*spec.Container) {
 		return func(c *spec.Container) {
 			c.RestartPolicy = spec.RestartNever
@@ -196,29 +247,47 @@ func TestPodErrorsNameTheField(t *testing.T) {
 		{"valid", func(*spec.Pod) {}, nil},
 		{"no name", func(p *spec.Pod) { p.Name = "" }, []string{"metadata.name: Required value: name or generateName is required"}},
 		{"longest name", func(p *spec.Pod) { p.Name = strings.Repeat("a", 253) }, nil},
-		{"long name", func(p *spec.Pod) { p.Name = strings.Repeat("a", 254) }, []string{fmt.Sprintf("metadata.name: Invalid value: %q: must be no more than 253 characters", strings.Repeat("a", 254))}},
-		{"a path as a name", func(p *spec.Pod) { p.Name = "../x" }, []string{`metadata.name: Invalid value: "../x": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character`}},
-		{"dots in a namespace", func(p *spec.Pod) { p.Namespace = "a.b" }, []string{`metadata.namespace: Invalid value: "a.b": ` + label}},
+		{"long name", func(p *spec.Pod) { p.Name = strings.Repeat("a", 254) }, []string{
+			fmt.Sprintf("metadata.name: Invalid value: %q: must be no more than 253 characters", strings.Repeat("a", 254)),
+		}},
+		{"a path as a name", func(p *spec.Pod) { p.Name = "../x" }, []string{
+			`metadata.name: Invalid value: "../x": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric ` +
+				`characters, '-' or '.', and must start and end with an alphanumeric character`,
+		}},
+		{"dots in a namespace", func(p *spec.Pod) { p.Namespace = "a.b" }, []string{`metadata.namespace: Invalid value: "a.b": ` + badName}},
 		{"labels", func(p *spec.Pod) {
 			p.Labels = map[string]string{"example.org/Ok_1.x": "v", "": "", "a/b/c": "", "k": strings.Repeat("v", 64)}
 		}, []string{
-			`metadata.labels: Invalid value: "": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`,
-			`metadata.labels: Invalid value: "a/b/c": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`,
-			fmt.Sprintf("metadata.labels: Invalid value: %q: a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character", strings.Repeat("v", 64)),
+			`metadata.labels: Invalid value: "": ` + badKey,
+			`metadata.labels: Invalid value: "a/b/c": ` + badKey,
+			fmt.Sprintf("metadata.labels: Invalid value: %q: "+badValue, strings.Repeat("v", 64)),
 		}},
 		{"annotations at the bound", func(p *spec.Pod) { p.Annotations = map[string]string{"a": strings.Repeat("x", 256<<10-1)} }, nil},
-		{"annotations", func(p *spec.Pod) { p.Annotations = map[string]string{"a": strings.Repeat("x", 256<<10)} }, []string{"metadata.annotations: Too long: 262145: at most 262144 bytes"}},
-		{"failover class", func(p *spec.Pod) { p.Annotations = map[string]string{spec.AnnotationFailover: "Fast"} }, []string{`metadata.annotations[muster.dev/failover]: Unsupported value: "Fast": supported values: "fast", "fenced", "stay"`}},
-		{"restart policy", func(p *spec.Pod) { p.Spec.RestartPolicy = "always" }, []string{`spec.restartPolicy: Unsupported value: "always": supported values: "Always", "OnFailure", "Never"`}},
-		{"grace", func(p *spec.Pod) { p.Spec.TerminationGrace = -time.Second }, []string{"spec.terminationGracePeriodSeconds: Invalid value: -1: must be greater than or equal to 0"}},
+		{"annotations", func(p *spec.Pod) { p.Annotations = map[string]string{"a": strings.Repeat("x", 256<<10)} }, []string{
+			"metadata.annotations: Too long: 262145: at most 262144 bytes",
+		}},
+		{"failover class", func(p *spec.Pod) { p.Annotations = map[string]string{spec.AnnotationFailover: "Fast"} }, []string{
+			`metadata.annotations[muster.dev/failover]: Unsupported value: "Fast": supported values: "fast", "fenced", "stay"`,
+		}},
+		{"restart policy", func(p *spec.Pod) { p.Spec.RestartPolicy = "always" }, []string{
+			`spec.restartPolicy: Unsupported value: "always": supported values: "Always", "OnFailure", "Never"`,
+		}},
+		{"grace", func(p *spec.Pod) { p.Spec.TerminationGrace = -time.Second }, []string{
+			"spec.terminationGracePeriodSeconds: Invalid value: -1: must be greater than or equal to 0",
+		}},
 		{"no grace", func(p *spec.Pod) { p.Spec.TerminationGrace = 0 }, nil},
-		{"hostname", func(p *spec.Pod) { p.Spec.Hostname = "a.b" }, []string{`spec.hostname: Invalid value: "a.b": ` + label}},
-		{"node selector", func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "b c"} }, []string{`spec.nodeSelector: Invalid value: "b c": a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`}},
+		{"hostname", func(p *spec.Pod) { p.Spec.Hostname = "a.b" }, []string{`spec.hostname: Invalid value: "a.b": ` + badName}},
+		{"node selector", func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "b c"} }, []string{
+			`spec.nodeSelector: Invalid value: "b c": ` + badValue,
+		}},
 		{"no containers", func(p *spec.Pod) { p.Spec.Containers = nil }, []string{"spec.containers: Required value"}},
 		{"missing, duplicate and invalid container names", func(p *spec.Pod) {
 			one := spec.Container{Name: "c", Command: []string{"x"}}
 			p.Spec.Containers = []spec.Container{one, one, {Command: []string{"x"}}, {Name: "C", Command: []string{"x"}}}
-		}, []string{`spec.containers[1].name: Duplicate value: "c"`, "spec.containers[2].name: Required value", `spec.containers[3].name: Invalid value: "C": ` + label}},
+		}, []string{
+			`spec.containers[1].name: Duplicate value: "c"`, "spec.containers[2].name: Required value",
+			`spec.containers[3].name: Invalid value: "C": ` + badName,
+		}},
 		{"unknown policies and signal", container(func(c *spec.Container) {
 			c.ImagePullPolicy, c.StopSignal, c.TerminationMessagePath, c.TerminationMessagePolicy = "always", "QUIT", "/", "Logs"
 		}), []string{
@@ -229,14 +298,20 @@ func TestPodErrorsNameTheField(t *testing.T) {
 		}},
 		{"an image without a command", container(func(c *spec.Container) { c.Image, c.Command = "nginx", nil }), nil},
 		{"no command", container(func(c *spec.Container) { c.Command = nil }), []string{c + "command: Required value"}},
-		{"working directory", container(func(c *spec.Container) { c.WorkingDir = "x" }), []string{c + `workingDir: Invalid value: "x": must be an absolute path`}},
+		{"working directory", container(func(c *spec.Container) { c.WorkingDir = "x" }), []string{
+			c + `workingDir: Invalid value: "x": must be an absolute path`,
+		}},
 		{"env", container(func(c *spec.Container) {
-			c.Env = []spec.EnvVar{{}, {Name: "A=B"}, {Name: "a.b-c d"}, {Name: "ok.name"}, {Name: "X", Value: "1", FieldPath: "metadata.name"}, {Name: "Y", FieldPath: "metadata.labels['']"}, {Name: "Z", FieldPath: "metadata.labels['a/b']"}}
+			c.Env = []spec.EnvVar{
+				{}, {Name: "A=B"}, {Name: "a.b-c d"}, {Name: "ok.name"}, {Name: "X", Value: "1", FieldPath: "metadata.name"},
+				{Name: "Y", FieldPath: "metadata.labels['']"}, {Name: "Z", FieldPath: "metadata.labels['a/b']"},
+			}
 		}), []string{
 			c + "env[0].name: Required value",
-			c + `env[1].name: Invalid value: "A=B": a valid environment variable name must consist only of printable ASCII characters other than '='`,
+			c + `env[1].name: Invalid value: "A=B": a valid environment variable name must consist only of printable ASCII ` +
+				`characters other than '='`,
 			c + "env[4].valueFrom: Invalid value: \"\": may not be specified when `value` is not empty",
-			c + `env[5].valueFrom.fieldRef: Invalid value: "": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`,
+			c + `env[5].valueFrom.fieldRef: Invalid value: "": ` + badKey,
 		}},
 		{"ports", container(func(c *spec.Container) {
 			c.Ports = []spec.Port{{Name: "a", Number: 1}, {Name: "a", Number: 65536}, {Protocol: "SCTP"}, {Number: 2, Protocol: "tcp", HostPort: 3}}
@@ -251,8 +326,12 @@ func TestPodErrorsNameTheField(t *testing.T) {
 			c + "resources.requests: Invalid value: 2: must be less than or equal to cpu limit",
 			c + "resources.requests[memory]: Invalid value: -1: must be greater than or equal to 0",
 		}},
-		{"2.9 container policy", container(func(c *spec.Container) { c.RestartPolicy = "Sometimes" }), []string{c + `restartPolicy: Unsupported value: "Sometimes": supported values: "Always", "OnFailure", "Never"`}},
-		{"2.9 rules without a policy", container(func(c *spec.Container) { rules(1)(c); c.RestartPolicy = "" }), []string{c + "restartPolicy: Required value: must specify restartPolicy when restart rules are used"}},
+		{"2.9 container policy", container(func(c *spec.Container) { c.RestartPolicy = "Sometimes" }), []string{
+			c + `restartPolicy: Unsupported value: "Sometimes": supported values: "Always", "OnFailure", "Never"`,
+		}},
+		{"2.9 rules without a policy", container(func(c *spec.Container) { rules(1)(c); c.RestartPolicy = "" }), []string{
+			c + "restartPolicy: Required value: must specify restartPolicy when restart rules are used",
+		}},
 		{"2.9 20 rules", container(rules(20)), nil},
 		{"2.9 21 rules", container(rules(21)), []string{c + "restartPolicyRules: Too many: 21: at most 20"}},
 		{"2.9 actions and codes", container(func(c *spec.Container) {
@@ -264,20 +343,28 @@ func TestPodErrorsNameTheField(t *testing.T) {
 			c + `restartPolicyRules[1].action: Unsupported value: "Stop": supported values: "Restart", "RestartAllContainers"`,
 			c + "restartPolicyRules[3].exitCodes.values: Too many: 256: at most 255",
 		}},
-		{"host path", hostPath(spec.Volume{Name: "v", HostPath: "/srv/", HostPathType: "DirectoryOrCreate"}, spec.Mount{Volume: "v", Path: "/srv"}), nil},
-		{"host path elsewhere", hostPath(spec.Volume{Name: "v", HostPath: "/srv", HostPathType: "Socket"}, spec.Mount{Volume: "v", Path: "/data", ReadOnly: true, SubPath: "a/b"}), nil},
+		{
+			"host path", hostPath(spec.Volume{Name: "v", HostPath: "/srv/", HostPathType: "DirectoryOrCreate"},
+				spec.Mount{Volume: "v", Path: "/srv"}), nil,
+		},
+		{
+			"host path mounted at another path", hostPath(spec.Volume{Name: "v", HostPath: "/srv", HostPathType: "Socket"},
+				spec.Mount{Volume: "v", Path: "/data", ReadOnly: true, SubPath: "a/b"}), nil,
+		},
 		{"mount at the root", hostPath(spec.Volume{Name: "v", HostPath: "/srv"}, spec.Mount{Volume: "v", Path: "/", SubPath: "/a"}), []string{
 			c + `volumeMounts[0].mountPath: Invalid value: "/": must be below / and must not contain '..'`,
 			c + `volumeMounts[0].subPath: Invalid value: "/a": must be a relative path`,
 		}},
-		{"mount with ..", hostPath(spec.Volume{Name: "v", EmptyDir: &spec.EmptyDir{Memory: true, SizeLimit: -1}}, spec.Mount{Volume: "v", Path: "/a/../b", SubPath: "../c"}), []string{
+		{"mount with ..", hostPath(spec.Volume{Name: "v", EmptyDir: &spec.EmptyDir{Memory: true, SizeLimit: -1}},
+			spec.Mount{Volume: "v", Path: "/a/../b", SubPath: "../c"}), []string{
 			`spec.volumes[0].emptyDir.sizeLimit: Invalid value: -1: must be greater than or equal to 0`,
 			c + `volumeMounts[0].mountPath: Invalid value: "/a/../b": must be below / and must not contain '..'`,
 			c + `volumeMounts[0].subPath: Invalid value: "../c": must not contain '..'`,
 		}},
-		{"two sources of a volume", hostPath(spec.Volume{Name: "v", HostPath: "/v", EmptyDir: &spec.EmptyDir{}}, spec.Mount{Volume: "v", Path: "/v"}), []string{
-			`spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type`,
-		}},
+		{"two sources of a volume",
+			hostPath(spec.Volume{Name: "v", HostPath: "/v", EmptyDir: &spec.EmptyDir{}}, spec.Mount{Volume: "v", Path: "/v"}), []string{
+				`spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type`,
+			}},
 		{"users and groups", func(p *spec.Pod) {
 			low, high := int64(-1), int64(1)<<31
 			p.Spec.Security = spec.PodSecurity{RunAsUser: &low, RunAsGroup: &high, FSGroup: &low, SupplementalGroups: []int64{0, -5}}
@@ -296,12 +383,17 @@ func TestPodErrorsNameTheField(t *testing.T) {
 			`spec.securityContext.seccompProfile.type: Unsupported value: "Localhost": supported values: "RuntimeDefault", "Unconfined"`,
 			c + `securityContext.seccompProfile.type: Unsupported value: "runtime/default": supported values: "RuntimeDefault", "Unconfined"`,
 		}},
-		{"host path with ..", hostPath(spec.Volume{Name: "v", HostPath: "/srv/../etc"}, spec.Mount{Volume: "v", Path: "/etc"}), []string{`spec.volumes[0].hostPath.path: Invalid value: "/srv/../etc": must not contain '..'`}},
-		{"relative host path", hostPath(spec.Volume{Name: "v", HostPath: "srv", HostPathType: "Tape"}, spec.Mount{Volume: "v", Path: "srv"}), []string{
-			`spec.volumes[0].hostPath.path: Invalid value: "srv": must be an absolute path`,
-			`spec.volumes[0].hostPath.type: Unsupported value: "Tape": supported values: "", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"`,
-			c + `volumeMounts[0].mountPath: Invalid value: "srv": must be an absolute path`,
-		}},
+		{
+			"host path with ..", hostPath(spec.Volume{Name: "v", HostPath: "/srv/../etc"}, spec.Mount{Volume: "v", Path: "/etc"}),
+			[]string{`spec.volumes[0].hostPath.path: Invalid value: "/srv/../etc": must not contain '..'`},
+		},
+		{"relative host path", hostPath(spec.Volume{Name: "v", HostPath: "srv", HostPathType: "Tape"}, spec.Mount{Volume: "v", Path: "srv"}),
+			[]string{
+				`spec.volumes[0].hostPath.path: Invalid value: "srv": must be an absolute path`,
+				`spec.volumes[0].hostPath.type: Unsupported value: "Tape": supported values: "", "Directory", "DirectoryOrCreate", ` +
+					`"File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"`,
+				c + `volumeMounts[0].mountPath: Invalid value: "srv": must be an absolute path`,
+			}},
 		{"mount of an unknown volume", hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "w"}), []string{
 			c + `volumeMounts[0].name: Not found: "w"`, c + "volumeMounts[0].mountPath: Required value",
 		}},
@@ -309,7 +401,10 @@ func TestPodErrorsNameTheField(t *testing.T) {
 			hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "v", Path: "/v"})(p)
 			p.Spec.Containers[0].Mounts = append(p.Spec.Containers[0].Mounts, spec.Mount{Volume: "v", Path: "/v"})
 		}, []string{c + `volumeMounts[1].mountPath: Invalid value: "/v": must be unique`}},
-		{"readiness gate", func(p *spec.Pod) { p.Spec.ReadinessGates = []string{"example.org/Warm", "a b"} }, []string{`spec.readinessGates[1].conditionType: Invalid value: "a b": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`, "spec.readinessGates: Warning: custom pod conditions cannot be set yet, so the pod will never be Ready"}},
+		{"readiness gate", func(p *spec.Pod) { p.Spec.ReadinessGates = []string{"example.org/Warm", "a b"} }, []string{
+			`spec.readinessGates[1].conditionType: Invalid value: "a b": ` + badKey,
+			"spec.readinessGates: Warning: custom pod conditions cannot be set yet, so the pod will never be Ready",
+		}},
 	} {
 		t.Run(x.name, func(t *testing.T) { checkPod(t, x.change, spec.Options{}, x.want...) })
 	}
@@ -381,25 +476,39 @@ func TestDeploymentErrorsNameTheField(t *testing.T) {
 		{"valid", func(*spec.Deployment) {}, nil},
 		{"no replicas", func(d *spec.Deployment) { d.Spec.Replicas = 0 }, nil},
 		{"maximum replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10000 }, nil},
-		{"too many replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10001 }, []string{"spec.replicas: Invalid value: 10001: must be at most 10000"}},
-		{"negative replicas", func(d *spec.Deployment) { d.Spec.Replicas = -1 }, []string{"spec.replicas: Invalid value: -1: must be greater than or equal to 0"}},
+		{"too many replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10001 }, []string{
+			"spec.replicas: Invalid value: 10001: must be at most 10000",
+		}},
+		{"negative replicas", func(d *spec.Deployment) { d.Spec.Replicas = -1 }, []string{
+			"spec.replicas: Invalid value: -1: must be greater than or equal to 0",
+		}},
 		{"no selector", func(d *spec.Deployment) { d.Spec.Selector = spec.Selector{} }, []string{"spec.selector: Required value"}},
-		{"another selector", func(d *spec.Deployment) { d.Spec.Selector = spec.Selector{Labels: map[string]string{"app": "db"}} }, []string{"spec.template.metadata.labels: Invalid value: `selector` does not match template `labels`"}},
+		{
+			"another selector", func(d *spec.Deployment) { d.Spec.Selector = spec.Selector{Labels: map[string]string{"app": "db"}} },
+			[]string{"spec.template.metadata.labels: Invalid value: `selector` does not match template `labels`"},
+		},
 		{"expressions", func(d *spec.Deployment) {
-			d.Spec.Selector = spec.Selector{Expressions: []spec.SelectorExpression{{Key: "app", Operator: spec.In}, {Key: "app", Operator: spec.Exists, Values: []string{"x"}}, {Key: "a b", Operator: "Near"}}}
+			d.Spec.Selector = spec.Selector{
+				Expressions: []spec.SelectorExpression{
+					{Key: "app", Operator: spec.In}, {Key: "app", Operator: spec.Exists, Values: []string{"x"}}, {Key: "a b", Operator: "Near"},
+				},
+			}
 		}, []string{
 			"spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'",
 			"spec.selector.matchExpressions[1].values: Forbidden: may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-			`spec.selector.matchExpressions[2].key: Invalid value: "a b": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`,
+			`spec.selector.matchExpressions[2].key: Invalid value: "a b": ` + badKey,
 			`spec.selector.matchExpressions[2].operator: Invalid value: "Near": not a valid selector operator`,
 			"spec.template.metadata.labels: Invalid value: `selector` does not match template `labels`",
 		}},
-		{"restart policy", func(d *spec.Deployment) { d.Spec.Template.Spec.RestartPolicy = spec.RestartNever }, []string{`spec.template.spec.restartPolicy: Unsupported value: "Never": supported values: "Always"`}},
+		{"restart policy", func(d *spec.Deployment) { d.Spec.Template.Spec.RestartPolicy = spec.RestartNever }, []string{
+			`spec.template.spec.restartPolicy: Unsupported value: "Never": supported values: "Always"`,
+		}},
 		{"in the template", func(d *spec.Deployment) {
 			d.Spec.Template.Spec.Containers[0].Command = nil
 			d.Spec.Template.Annotations = map[string]string{spec.AnnotationFailover: "x", spec.AnnotationProbeOverride: "c.liveness: period=1s"}
 		}, []string{
-			`spec.template.metadata.annotations[probe.muster.dev/override]: Invalid value: "c.liveness: period=1s": there is no liveness probe of a container "c"`,
+			`spec.template.metadata.annotations[probe.muster.dev/override]: Invalid value: "c.liveness: period=1s": there is no ` +
+				`liveness probe of a container "c"`,
 			`spec.template.metadata.annotations[muster.dev/failover]: Unsupported value: "x": supported values: "fast", "fenced", "stay"`,
 			"spec.template.spec.containers[0].command: Required value",
 		}},
@@ -418,16 +527,19 @@ func TestUpdateRejectsImmutableFields(t *testing.T) {
 	changed.Labels, changed.Annotations = map[string]string{"a": "b"}, map[string]string{"c": "d"}
 	check(t, spec.ValidatePodUpdate(old, changed))
 	changed.Spec.Containers[0].Args = []string{"-v"}
-	check(t, spec.ValidatePodUpdate(old, changed), "spec.containers[0].args[0]: Forbidden: a pod's spec cannot change while it exists; delete it first, or apply with --replace")
+	check(t, spec.ValidatePodUpdate(old, changed),
+		"spec.containers[0].args[0]: Forbidden: a pod's spec cannot change while it exists; delete it first, or apply with --replace")
 
 	was, d := deployment(), deployment()
 	d.Spec.Replicas, d.Spec.Template.Spec.Hostname = 7, "x"
 	check(t, spec.ValidateDeploymentUpdate(was, d))
 	d.Spec.Selector = spec.Selector{Labels: map[string]string{"app": "db"}}
-	check(t, spec.ValidateDeploymentUpdate(was, d), "spec.selector: Invalid value: field is immutable; delete it first, or apply with --replace")
+	check(t, spec.ValidateDeploymentUpdate(was, d),
+		"spec.selector: Invalid value: field is immutable; delete it first, or apply with --replace")
 	d.Spec.Selector = was.Spec.Selector
 	d.Spec.Selector.Expressions = []spec.SelectorExpression{{Key: "app", Operator: spec.Exists}}
-	check(t, spec.ValidateDeploymentUpdate(was, d), "spec.selector: Invalid value: field is immutable; delete it first, or apply with --replace")
+	check(t, spec.ValidateDeploymentUpdate(was, d),
+		"spec.selector: Invalid value: field is immutable; delete it first, or apply with --replace")
 }
 
 func TestPodUpdateErrorsNameTheChangedFields(t *testing.T) {
@@ -445,18 +557,20 @@ func TestPodUpdateErrorsNameTheChangedFields(t *testing.T) {
 		{"image and grace", nil, func(p *spec.Pod) {
 			first(p).Image, p.Spec.TerminationGrace = "b", time.Second
 		}, []string{"spec.containers[0].image", "spec.terminationGracePeriodSeconds"}},
-		{"a container more", nil, func(p *spec.Pod) { p.Spec.Containers = append(p.Spec.Containers, spec.Container{Name: "d"}) },
+		{"added container", nil, func(p *spec.Pod) { p.Spec.Containers = append(p.Spec.Containers, spec.Container{Name: "d"}) },
 			[]string{"spec.containers[1]"}},
-		{"an argument less", func(p *spec.Pod) { first(p).Args = []string{"a", "b"} }, func(p *spec.Pod) { first(p).Args = []string{"a"} },
+		{"removed argument", func(p *spec.Pod) { first(p).Args = []string{"a", "b"} }, func(p *spec.Pod) { first(p).Args = []string{"a"} },
 			[]string{"spec.containers[0].args[1]"}},
-		{"labels of a node", func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "1", "b": "", "c": "3"} },
+		{"node selector", func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "1", "b": "", "c": "3"} },
 			func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "2", "c": "3", "d": ""} },
 			[]string{"spec.nodeSelector[a]", "spec.nodeSelector[b]", "spec.nodeSelector[d]"}},
 		{"resources", nil, func(p *spec.Pod) {
 			first(p).Resources = spec.Resources{Requests: spec.ResourceList{MilliCPU: 1}, Limits: spec.ResourceList{MemoryBytes: 1}}
 		}, []string{"spec.containers[0].resources.requests[cpu]", "spec.containers[0].resources.limits[memory]"}},
 		{"a probe", nil, probe(&spec.Probe{}), []string{"spec.containers[0].livenessProbe"}},
-		{"a probe's handler", probe(&spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{}}}), probe(&spec.Probe{Handler: spec.Handler{HTTP: &spec.HTTPAction{}}}),
+		{"a probe's handler", probe(&spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{}}}), probe(&spec.Probe{
+			Handler: spec.Handler{HTTP: &spec.HTTPAction{}},
+		}),
 			[]string{"spec.containers[0].livenessProbe.exec", "spec.containers[0].livenessProbe.httpGet"}},
 		{"a probe's port and times", probe(&spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: 1}}}, Period: 1}),
 			probe(&spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Name: "a"}}}, Period: 2, TerminationGrace: &grace}),
@@ -490,7 +604,7 @@ func TestANodeHasNoNamespace(t *testing.T) {
 	check(t, spec.ValidateNode(&spec.Node{Meta: spec.Meta{Name: "n1"}}))
 	check(t, spec.ValidateNode(&spec.Node{Meta: spec.Meta{Labels: map[string]string{"a": " "}}}),
 		"metadata.name: Required value: name or generateName is required",
-		`metadata.labels: Invalid value: " ": a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`)
+		`metadata.labels: Invalid value: " ": `+badValue)
 }
 
 func TestSplitWarningsSeparatesWarningsFromErrors(t *testing.T) {
@@ -512,12 +626,18 @@ func TestInitContainersAndSidecarsAreValidated(t *testing.T) {
 		want   []string
 	}{
 		{"plain and sidecar", inits(spec.Container{Name: "a", Command: []string{"x"}},
-			spec.Container{Name: "b", Command: []string{"x"}, RestartPolicy: spec.RestartAlways, Liveness: probe, Readiness: probe, Startup: probe}), nil},
-		{"probe of a plain one", inits(spec.Container{Name: "a", Command: []string{"x"}, Readiness: probe}),
+			spec.Container{Name: "b", Command: []string{"x"}, RestartPolicy: spec.RestartAlways,
+				Liveness: probe, Readiness: probe, Startup: probe}), nil},
+		{"probe on a non-sidecar", inits(spec.Container{Name: "a", Command: []string{"x"}, Readiness: probe}),
 			[]string{"spec.initContainers[0].readinessProbe: Forbidden: may not be set for init containers without restartPolicy=Always"}},
-		{"name of a regular one", inits(spec.Container{Name: "c", Command: []string{"x"}}), []string{`spec.initContainers[0].name: Duplicate value: "c"`}},
+		{"same name as a regular container", inits(spec.Container{Name: "c", Command: []string{"x"}}), []string{
+			`spec.initContainers[0].name: Duplicate value: "c"`,
+		}},
 		{"no command", inits(spec.Container{Name: "a"}), []string{"spec.initContainers[0].command: Required value"}},
-		{"too many", inits(make([]spec.Container, spec.MaxContainers)...), append([]string{"spec.initContainers: Too many: 64: at most 63"}, unnamed(spec.MaxContainers)...)},
+		{
+			"too many", inits(make([]spec.Container, spec.MaxContainers)...),
+			append([]string{"spec.initContainers: Too many: 64: at most 63"}, unnamed(spec.MaxContainers)...),
+		},
 	} {
 		t.Run(x.name, func(t *testing.T) { checkPod(t, x.change, spec.Options{}, x.want...) })
 	}
@@ -536,8 +656,12 @@ func TestHostPortsOfAPodAreChecked(t *testing.T) {
 	}{
 		{"one port by two protocols", false, []spec.Port{port(80, 8080, "TCP"), port(80, 8080, "UDP")}, nil},
 		{"twice", false, []spec.Port{port(80, 8080, ""), port(81, 8080, "TCP")}, []string{c + `[1].hostPort: Duplicate value: "TCP/8080"`}},
-		{"too large", false, []spec.Port{port(80, 65536, "TCP")}, []string{c + "[0].hostPort: Invalid value: 65536: must be between 1 and 65535, inclusive"}},
-		{"negative", false, []spec.Port{port(80, -1, "TCP")}, []string{c + "[0].hostPort: Invalid value: -1: must be between 1 and 65535, inclusive"}},
+		{"too large", false, []spec.Port{port(80, 65536, "TCP")}, []string{
+			c + "[0].hostPort: Invalid value: 65536: must be between 1 and 65535, inclusive",
+		}},
+		{"negative", false, []spec.Port{port(80, -1, "TCP")}, []string{
+			c + "[0].hostPort: Invalid value: -1: must be between 1 and 65535, inclusive",
+		}},
 		{"different port with hostNetwork", true, []spec.Port{port(80, 8080, "TCP")},
 			[]string{c + "[0].hostPort: Invalid value: 8080: must match `containerPort` when `hostNetwork` is true"}},
 		{"omitted with hostNetwork", true, []spec.Port{port(80, 0, "TCP")}, nil},
@@ -572,10 +696,18 @@ func TestRequestsAreThePeakOverAllStages(t *testing.T) {
 		inits, regular []spec.Container
 		want           spec.ResourceList
 	}{
-		"regular ones add up":         {nil, []spec.Container{c(1, 10, ""), c(2, 20, "")}, spec.ResourceList{MilliCPU: 3, MemoryBytes: 30}},
-		"the larger of each resource": {[]spec.Container{c(5, 1, ""), c(4, 2, "")}, []spec.Container{c(1, 10, "")}, spec.ResourceList{MilliCPU: 5, MemoryBytes: 10}},
-		"a sidecar counts all along":  {[]spec.Container{c(2, 2, spec.RestartAlways), c(5, 1, "")}, []spec.Container{c(1, 10, "")}, spec.ResourceList{MilliCPU: 7, MemoryBytes: 12}},
-		"a later sidecar not yet":     {[]spec.Container{c(5, 1, ""), c(2, 2, spec.RestartAlways)}, []spec.Container{c(1, 10, "")}, spec.ResourceList{MilliCPU: 5, MemoryBytes: 12}},
+		"regular containers add up": {nil, []spec.Container{c(1, 10, ""), c(2, 20, "")}, spec.ResourceList{MilliCPU: 3, MemoryBytes: 30}},
+		"the larger of each resource": {
+			[]spec.Container{c(5, 1, ""), c(4, 2, "")}, []spec.Container{c(1, 10, "")}, spec.ResourceList{MilliCPU: 5, MemoryBytes: 10},
+		},
+		"earlier sidecar is added": {
+			[]spec.Container{c(2, 2, spec.RestartAlways), c(5, 1, "")}, []spec.Container{c(1, 10, "")},
+			spec.ResourceList{MilliCPU: 7, MemoryBytes: 12},
+		},
+		"later sidecar is not added": {
+			[]spec.Container{c(5, 1, ""), c(2, 2, spec.RestartAlways)}, []spec.Container{c(1, 10, "")},
+			spec.ResourceList{MilliCPU: 5, MemoryBytes: 12},
+		},
 	} {
 		s := spec.PodSpec{InitContainers: x.inits, Containers: x.regular}
 		if got := s.Requests(); got != x.want {

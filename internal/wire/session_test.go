@@ -13,12 +13,16 @@ import (
 
 func TestContainerHistoryRoundTrips(t *testing.T) {
 	at := time.Unix(100, 5).UTC()
-	attempt := spec.Attempt{Start: at, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure, Duration: time.Second, CPU: -1, Lag: 3, Instance: "i", Output: "no"}
+	attempt := spec.Attempt{
+		Start: at, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure, Duration: time.Second, CPU: -1, Lag: 3, Instance: "i", Output: "no",
+	}
 	e := &spec.ContainerHistory{Container: "c", RestartTime: at, Backoff: time.Minute, Log: []byte("x"),
 		Terminations: []spec.TerminationRecord{
 			{Terminated: spec.Terminated{ExitCode: 1, Reason: "Error", ID: "h", StartedAt: at, FinishedAt: at}},
-			{Terminated: spec.Terminated{ExitCode: 137, Signal: 9, Message: "m", ID: "i", StartedAt: at, FinishedAt: at}, Attempt: 1, Probe: spec.Liveness,
-				HookFailed: true, Why: "w", Hint: "h", StopTime: at, Grace: time.Second, Attempts: []spec.Attempt{attempt}, MemoryBytes: 5, MemoryTime: at},
+			{Terminated: spec.Terminated{ExitCode: 137, Signal: 9, Message: "m", ID: "i", StartedAt: at, FinishedAt: at},
+				Attempt: 1, Probe: spec.Liveness,
+				HookFailed: true, Why: "w", Hint: "h", StopTime: at, Grace: time.Second,
+				Attempts: []spec.Attempt{attempt}, MemoryBytes: 5, MemoryTime: at},
 		},
 		Results: []spec.ProbeAttempt{{ID: spec.ProbeID{Container: "c", Kind: spec.Readiness}, Attempt: attempt}},
 	}
@@ -40,10 +44,10 @@ func TestOversizedContainerHistoryIsRejected(t *testing.T) {
 		return all
 	}
 	for name, pb := range map[string]*agentv1.ContainerEvidence{
-		"ends":            {Ends: make([]*agentv1.InstanceEnd, spec.MaxTerminationRecords+1)},
-		"results":         {Results: many(len(spec.ProbeKinds)*spec.MaxRecordedAttempts + 1)},
-		"an end's":        {Ends: []*agentv1.InstanceEnd{{Results: many(spec.MaxRecordedAttempts + 1)}}},
-		"unknown outcome": {Results: many(1)},
+		"too many termination records":   {Ends: make([]*agentv1.InstanceEnd, spec.MaxTerminationRecords+1)},
+		"results":                        {Results: many(len(spec.ProbeKinds)*spec.MaxRecordedAttempts + 1)},
+		"too many results in one record": {Ends: []*agentv1.InstanceEnd{{Results: many(spec.MaxRecordedAttempts + 1)}}},
+		"unknown outcome":                {Results: many(1)},
 	} {
 		if got, err := ContainerHistoryFromProto(pb); err == nil {
 			t.Errorf("%s: %+v", name, got)

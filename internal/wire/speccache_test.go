@@ -12,7 +12,9 @@ func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	pod := func(name, image string) *spec.Pod {
 		return &spec.Pod{
 			Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Labels: map[string]string{"app": name}},
-			Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "main", Image: image, Command: []string{"run"}}}},
+			Spec: spec.PodSpec{
+				RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "main", Image: image, Command: []string{"run"}}},
+			},
 		}
 	}
 	plain, shared := Codec{Kinds: kinds}, Codec{Specs: &SpecCache{}}
@@ -34,15 +36,15 @@ func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	}
 	a, b, other := decoded(pod("a", "web:1")), decoded(pod("b", "web:1")), decoded(pod("c", "web:2"))
 	if &a.Spec.Containers[0] != &b.Spec.Containers[0] {
-		t.Error("equal specs are kept twice")
+		t.Error("equal specs do not share memory")
 	}
 	if &a.Spec.Containers[0] == &other.Spec.Containers[0] {
-		t.Error("different specs are one")
+		t.Error("different specs share memory")
 	}
 	for i := range maxSpecs {
 		decoded(pod("more", strconv.Itoa(i)))
 	}
 	if n := len(shared.Specs.specs); n > maxSpecs {
-		t.Errorf("%d are remembered, want %d at most", n, maxSpecs)
+		t.Errorf("the cache has %d specs, want at most %d", n, maxSpecs)
 	}
 }

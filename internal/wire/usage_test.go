@@ -16,11 +16,13 @@ func TestUsageBatchRoundTripsUnknownValues(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 	u := &spec.NodeUsage{
 		At: now.Add(-3 * time.Second), Window: 10 * time.Second,
-		Machine: spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 1 << 40}, Agent: spec.Usage{MicroCPU: 0, MemoryBytes: 0}, Supervisors: spec.Usage{MicroCPU: 7, MemoryBytes: -1},
-		Probes: spec.ProbeLateness{Started: 1000, Late: 20, Max: 3 * time.Second, Overloaded: true},
+		Machine: spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 1 << 40}, Agent: spec.Usage{MicroCPU: 0, MemoryBytes: 0},
+		Supervisors: spec.Usage{MicroCPU: 7, MemoryBytes: -1},
+		Probes:      spec.ProbeLateness{Started: 1000, Late: 20, Max: 3 * time.Second, Overloaded: true},
 	}
 	containers := []HandleUsage{
-		{Handle: 1, Usage: spec.Usage{MicroCPU: 0, MemoryBytes: 0}}, {Handle: 4, Usage: spec.UnknownUsage}, {Handle: 7, Usage: spec.Usage{MicroCPU: 12345, MemoryBytes: 1 << 35}},
+		{Handle: 1, Usage: spec.Usage{MicroCPU: 0, MemoryBytes: 0}}, {Handle: 4, Usage: spec.UnknownUsage},
+		{Handle: 7, Usage: spec.Usage{MicroCPU: 12345, MemoryBytes: 1 << 35}},
 	}
 	got, each, err := UsageBatchFromProto(UsageBatchToProto(u, now.Sub(u.At), containers), now)
 	if err != nil || cmp.Diff(u, got) != "" || cmp.Diff(containers, each) != "" {
@@ -48,7 +50,10 @@ func TestUsageBatchTakesFewBytesPerContainer(t *testing.T) {
 	for i := range uint32(pods) {
 		containers = append(containers, HandleUsage{Handle: 3*i + 1, Usage: spec.Usage{MicroCPU: 12_345, MemoryBytes: 150 << 20}})
 	}
-	u := &spec.NodeUsage{Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 16 << 30}, Agent: spec.Usage{MicroCPU: 20_000, MemoryBytes: 40 << 20}}
+	u := &spec.NodeUsage{
+		Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: 1_500_000, MemoryBytes: 16 << 30},
+		Agent: spec.Usage{MicroCPU: 20_000, MemoryBytes: 40 << 20},
+	}
 	if size := proto.Size(UsageBatchToProto(u, time.Second, containers)); size > pods*10+100 {
 		t.Errorf("%d containers take %d bytes", pods, size)
 	} else {

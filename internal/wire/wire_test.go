@@ -112,7 +112,9 @@ func (fakeSealer) Open(path, _ string, sealed []byte) ([]byte, error) {
 }
 
 func TestUndecryptableSecretDecodesWithoutData(t *testing.T) {
-	secret := &spec.Secret{Meta: spec.Meta{Namespace: "default", Name: "db"}, Type: "Opaque", Data: map[string][]byte{"password": []byte("hunter2")}}
+	secret := &spec.Secret{
+		Meta: spec.Meta{Namespace: "default", Name: "db"}, Type: "Opaque", Data: map[string][]byte{"password": []byte("hunter2")},
+	}
 	sealed, err := Codec{Secrets: fakeSealer{}}.Encode(secret)
 	if err != nil {
 		t.Fatal(err)
@@ -134,18 +136,18 @@ func TestCodecRejectsUnknownTypesAndBadInput(t *testing.T) {
 		t.Errorf("Encode(3): %v", err)
 	}
 	if _, err := (Codec{}).Encode(spec.Pod{}); err == nil {
-		t.Error("a pod that is no pointer is encoded")
+		t.Error("Encode accepted a pod that is not a pointer")
 	}
 	if _, err := (Codec{}).Decode("toasters", nil); err == nil || err.Error() != `unknown family "toasters"` {
 		t.Errorf("Decode toasters: %v", err)
 	}
 	for family := range records {
 		if _, err := (Codec{Kinds: kinds}).Decode(family, []byte{0xff}); err == nil {
-			t.Errorf("%s: half a message is decoded", family)
+			t.Errorf("%s: Decode accepted a truncated message", family)
 		}
 	}
 	if Equal(3, 3) {
-		t.Error("what is no record is equal")
+		t.Error("Equal is true for a type that cannot be stored")
 	}
 }
 
@@ -164,7 +166,11 @@ func TestDecodeErrorsNameTheField(t *testing.T) {
 	}{
 		{"spec.restart_policy: unknown RestartPolicy value 9", pod(func(pb *musterv1.Pod) { pb.Spec.RestartPolicy = 9 })},
 		{"spec.containers[0].restart_policy: ", pod(func(pb *musterv1.Pod) { pb.Spec.Containers[0].RestartPolicy = -1 })},
-		{"spec.containers[0].liveness.period: ", pod(func(pb *musterv1.Pod) { liveness(pb).Period = &durationpb.Duration{Seconds: 1, Nanos: -1} })},
+		{
+			"spec.containers[0].liveness.period: ", pod(func(pb *musterv1.Pod) {
+				liveness(pb).Period = &durationpb.Duration{Seconds: 1, Nanos: -1}
+			}),
+		},
 		{"spec.containers[0].liveness.timeout: 9223372036 s is out of range", pod(func(pb *musterv1.Pod) { liveness(pb).Timeout = tooLong })},
 		{"spec.containers[0].liveness.termination_grace: ", pod(func(pb *musterv1.Pod) { liveness(pb).TerminationGrace = tooLong })},
 		{"spec.termination_grace: ", pod(func(pb *musterv1.Pod) { pb.Spec.TerminationGrace = &durationpb.Duration{Seconds: -tooLong.Seconds} })},
@@ -190,14 +196,15 @@ func TestDecodeErrorsNameTheField(t *testing.T) {
 func TestNilMessagesDecodeAsUnset(t *testing.T) {
 	p, err := PodFromProto(nil)
 	if err != nil || p.Spec.TerminationGrace != spec.UnsetGrace {
-		t.Errorf("%+v, %v: what is left out has to stay unset", p, err)
+		t.Errorf("got %+v, %v; want an unset grace period", p, err)
 	}
 	if d, err := DeploymentFromProto(nil); err != nil || d.Spec.Replicas != 1 {
-		t.Errorf("%+v, %v: replicas left out are 1", d, err)
+		t.Errorf("got %+v, %v; want the default of 1 replica", d, err)
 	}
 	zero := int32(0)
-	if d, err := DeploymentFromProto(&musterv1.Deployment{Spec: &musterv1.DeploymentSpec{Replicas: &zero}}); err != nil || d.Spec.Replicas != 0 {
-		t.Errorf("%+v, %v: 0 replicas are 0", d, err)
+	if d, err := DeploymentFromProto(&musterv1.Deployment{Spec: &musterv1.DeploymentSpec{Replicas: &zero}}); err != nil ||
+		d.Spec.Replicas != 0 {
+		t.Errorf("got %+v, %v; want 0 replicas", d, err)
 	}
 }
 
@@ -297,7 +304,7 @@ func TestAttemptHasSameStartTimeInResultsAndChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	if alone, with := received(got)[1].Attempt.Start, got.Changes[0].State.Last.Start; !alone.Equal(with) {
-		t.Errorf("%v alone, %v with the verdict", alone, with)
+		t.Errorf("start time is %v in the results but %v in the changes", alone, with)
 	}
 }
 
@@ -367,7 +374,7 @@ func FuzzDecode(f *testing.F) {
 			}
 			again, err := codec.Decode(family, kept)
 			if encoded, _ := codec.Encode(again); err != nil || !bytes.Equal(kept, encoded) {
-				t.Fatalf("%s: decoded again it differs: %v", family, err)
+				t.Fatalf("%s: a round trip changed the record: %v", family, err)
 			}
 		}
 		var b agentv1.ResultBatch
