@@ -27,10 +27,10 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/prepull"
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
-	"github.com/musterhq/muster/agent/standby"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/usage"
 	"github.com/musterhq/muster/internal/datadir"
@@ -69,7 +69,7 @@ type Agent struct {
 	runtime        container.Runtime
 	runtimeInfo    container.Info
 	images         imageMode
-	standby        *standby.Puller
+	standby        *prepull.Puller
 	listener       net.Listener
 	metrics        *telemetry.Metrics
 	services       *services

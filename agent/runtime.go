@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/image"
-	"github.com/musterhq/muster/agent/standby"
+	"github.com/musterhq/muster/agent/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
@@ -84,6 +84,6 @@ func (a *Agent) checkRuntime(ctx context.Context) (err error) {
 	if a.images.reason != "" {
 		a.log.Warn("this node can't run images and refuses pods that have one", "reason", a.images.reason)
 	}
-	a.standby = standby.New(a.runtime.Images(), a.nodeEvent, a.log)
+	a.standby = prepull.New(a.runtime.Images(), a.nodeEvent, a.log)
 	return nil
 }

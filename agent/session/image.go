@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/standby"
+	"github.com/musterhq/muster/agent/prepull"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/reason"
@@ -20,9 +20,9 @@ func (s *Session) setStandby(pb *agentv1.StandbyImages) {
 	if s.deps.Images == nil {
 		return
 	}
-	var images []standby.Image
+	var images []prepull.Image
 	for _, i := range pb.GetImages() {
-		image := standby.Image{Name: i.GetName(), ImageID: i.GetImageId()}
+		image := prepull.Image{Name: i.GetName(), ImageID: i.GetImageId()}
 		for _, config := range i.GetDockerConfigs() {
 			image.Auth = append(image.Auth, config)
 		}

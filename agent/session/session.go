@@ -26,8 +26,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/prepull"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/agent/standby"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/reason"
@@ -136,7 +136,7 @@ type Deps struct {
 	Usage Usage
 	// Images is nil on a node that runs no images. Otherwise Standby receives the list of images to pre-pull, and must not block.
 	Images  container.Images
-	Standby func([]standby.Image)
+	Standby func([]prepull.Image)
 	Log     *slog.Logger
 }
 

@@ -1,6 +1,6 @@
-// Package standby pulls the images of pods that may move to this node, so that a failover does not wait for a registry. The coordinator
+// Package prepull pulls the images of pods that may move to this node, so that a failover does not wait for a registry. The coordinator
 // chooses the images.
-package standby
+package prepull
 
 import (
 	"context"
