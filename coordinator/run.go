@@ -80,7 +80,7 @@ type run struct {
 
 	serviceCIDR netip.Prefix
 	generation  int64
-	restore     *restored.Window
+	restore     *restored.Recovery
 	leases      *lease.Leases
 	gossip      *membership.Membership
 

@@ -90,7 +90,7 @@ type Deps struct {
 	// Registry receives the open sessions. If it is nil, New creates one.
 	Registry *Registry
 	// Restored withholds unconfirmed bindings after a restore from a snapshot. It may be nil.
-	Restored *restored.Window
+	Restored *restored.Recovery
 	// Restarts limits liveness restarts. It may be nil.
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull ahead; Wake signals a change. It may be nil.

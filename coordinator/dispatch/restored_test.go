@@ -15,7 +15,7 @@ import (
 )
 
 // afterRestore marks the store as restored, with the restore window still open.
-func (w *world) afterRestore() *restored.Window {
+func (w *world) afterRestore() *restored.Recovery {
 	w.t.Helper()
 	w.restored(true)
 	start := time.Now()

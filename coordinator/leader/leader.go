@@ -107,7 +107,7 @@ type Deps struct {
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
 	// Restored delays fenced pods after a restore from a snapshot. It may be nil.
-	Restored *restored.Window
+	Restored *restored.Recovery
 	Suffix   func() string
 	Log      *slog.Logger
 	Metrics  Metrics

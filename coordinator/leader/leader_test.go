@@ -25,7 +25,7 @@ import (
 
 // world is a leader on an in-memory store, with nodes whose health the test controls.
 type world struct {
-	window *restored.Window
+	window *restored.Recovery
 	t      *testing.T
 	store  *memory.Store
 	cache  *store.Cache

@@ -50,8 +50,8 @@ type Options struct {
 	Log            *slog.Logger
 }
 
-// Make creates a coordinator's data directory from a snapshot file. dir must be empty or not exist. It appears atomically.
-func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *State, error) {
+// CreateDataDir creates a coordinator's data directory from a snapshot file. dir must be empty or not exist. It appears atomically.
+func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *State, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, nil, err

@@ -1,5 +1,5 @@
-// Package restored restores a coordinator from a snapshot without ever running a fenced pod twice. Make creates the data
-// directory, and Window restricts the coordinator that starts on it.
+// Package restored restores a coordinator from a snapshot without ever running a fenced pod twice. CreateDataDir creates the data
+// directory, and Recovery restricts the coordinator that starts on it.
 //
 // After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
 // unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
@@ -71,9 +71,9 @@ type binding struct {
 	epoch int64
 }
 
-// Window is the period after a restore during which fenced pods may keep running but must not start elsewhere. It is safe for
+// Recovery is the period after a restore during which fenced pods may keep running but must not start elsewhere. It is safe for
 // concurrent use.
-type Window struct {
+type Recovery struct {
 	now   func() time.Duration
 	until time.Duration
 	// over caches that the window has ended, which avoids decoding the State for every pod.
@@ -91,28 +91,28 @@ type Window struct {
 }
 
 // New starts the window. Call it before acknowledging any lease renewal. now reads a monotonic clock. If the store was never
-// restored or an earlier run has completed the window, the Window restricts nothing.
-func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, error) {
+// restored or an earlier run has completed the window, the Recovery restricts nothing.
+func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
 	s, _, _, err := Load(v)
 	if err != nil {
 		return nil, err
 	}
 	longest := max(s.Longest, ttl, fence.ShutdownTTL)
-	return &Window{
+	return &Recovery{
 		now: now, until: now() + longest + fence.Margin(longest), names: map[string]spec.ObjectName{}, seen: &store.View{},
 		confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
 	}, nil
 }
 
 // Pending reports whether the window is still open in v, and returns its minimum remaining time.
-func (w *Window) Pending(v *store.View) (left time.Duration, pending bool) {
+func (w *Recovery) Pending(v *store.View) (left time.Duration, pending bool) {
 	if _, pending = w.pending(v); !pending {
 		return 0, false
 	}
 	return max(0, w.until-w.now()), true
 }
 
-func (w *Window) pending(v *store.View) (State, bool) {
+func (w *Recovery) pending(v *store.View) (State, bool) {
 	if w.over.Load() {
 		return State{}, false
 	}
@@ -124,7 +124,7 @@ func (w *Window) pending(v *store.View) (State, bool) {
 }
 
 // ReportLocalPods records the pods that a node's agent has, and confirms the matching bindings.
-func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
+func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for k := range v.Since(w.seen, store.Pods) {
@@ -148,7 +148,7 @@ func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod
 }
 
 // MayAssign reports whether a binding may be sent to its node. During the window, it must be confirmed or newer than the restore.
-func (w *Window) MayAssign(v *store.View, p *fleet.Pod) bool {
+func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	if s, pending := w.pending(v); !pending || p.Epoch > s.Generation {
 		return true
 	}
@@ -159,14 +159,14 @@ func (w *Window) MayAssign(v *store.View, p *fleet.Pod) bool {
 
 // SpareOthers reports whether agents should keep unassigned pods running because their replacements are not ready yet. This never
 // applies to fenced pods.
-func (w *Window) SpareOthers(v *store.View) bool {
+func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
 }
 
 // MarkReplaced returns the transaction that ends SpareOthers. It returns false if a fast pod is not ready, or if there is nothing
 // to write.
-func (w *Window) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
+func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
 		return store.Txn{}, false
@@ -220,7 +220,7 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 // Rewrites returns the transactions that give new epochs to unconfirmed and superseded bindings. Before the window's time is
 // over, it includes only fast pods whose nodes have reported, because those may briefly run twice. A finished pod is included
 // only if its node has reported without it.
-func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
+func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)
 	if err != nil {
@@ -252,7 +252,7 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 }
 
 // End returns the transaction that closes the window. Commit it after all Rewrites.
-func (w *Window) End(v *store.View) (store.Txn, error) {
+func (w *Recovery) End(v *store.View) (store.Txn, error) {
 	s, revision, _, err := Load(v)
 	if err != nil {
 		return store.Txn{}, err

@@ -73,7 +73,7 @@ func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *me
 	return cache, db, epoch
 }
 
-func inWindow(t *testing.T, status *spec.ReportedStatus, test func(w *Window, cache *store.Cache, db *memory.Store, epoch int64)) {
+func inWindow(t *testing.T, status *spec.ReportedStatus, test func(w *Recovery, cache *store.Cache, db *memory.Store, epoch int64)) {
 	synctest.Test(t, func(t *testing.T) {
 		cache, db, epoch := restoredStore(t, status)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -106,7 +106,7 @@ func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 		"an earlier epoch":     {"n1", spec.LocalPod{Live: true}, -1, false},
 		"a pod of another uid": {"n1", spec.LocalPod{UID: "v", Live: true}, 0, false},
 	} {
-		inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
+		inWindow(t, nil, func(w *Recovery, cache *store.Cache, _ *memory.Store, epoch int64) {
 			p := pods(cache.View())[0]
 			if w.MayAssign(cache.View(), p) {
 				t.Errorf("%s: assignable before any agent has reported", name)
@@ -128,7 +128,7 @@ func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 }
 
 func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
-	inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
+	inWindow(t, nil, func(w *Recovery, cache *store.Cache, _ *memory.Store, epoch int64) {
 		w.ReportLocalPods(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
 		w.ReportLocalPods(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
 		time.Sleep(144 * time.Second)
@@ -140,7 +140,7 @@ func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
 
 func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
 	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}},
-		func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
+		func(w *Recovery, cache *store.Cache, _ *memory.Store, _ int64) {
 			time.Sleep(144 * time.Second)
 			if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
 				t.Errorf("%d rewrites before the node has reported, want 0", n)
@@ -153,7 +153,7 @@ func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
 }
 
 func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
-	inWindow(t, nil, func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
+	inWindow(t, nil, func(w *Recovery, cache *store.Cache, db *memory.Store, _ int64) {
 		if left, pending := w.Pending(cache.View()); !pending || left != 144*time.Second {
 			t.Errorf("left %v, pending %v, want 2m24s", left, pending)
 		}
@@ -191,7 +191,7 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 	ready := &spec.ReportedStatus{
 		Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}},
 	}
-	inWindow(t, markUnreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
+	inWindow(t, markUnreported(ready, time.Now()), func(w *Recovery, cache *store.Cache, db *memory.Store, _ int64) {
 		write := func(txn store.Txn) int64 {
 			t.Helper()
 			rev, err := db.Commit(context.Background(), txn)
@@ -341,18 +341,18 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 
 	now := time.Now()
 	opts := Options{Now: now, Log: quiet}
-	if _, _, err := Make(t.Context(), file, restored, opts); !errors.Is(err, ErrSecretsKey) {
+	if _, _, err := CreateDataDir(t.Context(), file, restored, opts); !errors.Is(err, ErrSecretsKey) {
 		t.Errorf("without the key: got %v, want %v", err, ErrSecretsKey)
 	}
 	if entries, _ := os.ReadDir(dir); len(entries) != 2 {
 		t.Errorf("a restore that failed left something: %v", entries)
 	}
 	opts.SecretsKey = filepath.Join(old, trust.SecretKeyFile)
-	sum, state, err := Make(t.Context(), file, restored, opts)
+	sum, state, err := CreateDataDir(t.Context(), file, restored, opts)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := Make(t.Context(), file, restored, opts); !errors.Is(err, ErrNotEmpty) {
+	if _, _, err := CreateDataDir(t.Context(), file, restored, opts); !errors.Is(err, ErrNotEmpty) {
 		t.Errorf("a second time: got %v, want %v", err, ErrNotEmpty)
 	}
 	if state.Longest != 5*time.Minute || !state.Pending || state.Generation <= sum.Revision {

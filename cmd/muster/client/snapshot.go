@@ -118,7 +118,7 @@ Pods that are not in the snapshot are stopped.`,
 				return cli.Usagef("--secrets-key and --without-secrets cannot be used together")
 			}
 			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.env.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			s, state, err := restored.Make(cmd.Context(), args[0], dir, opts)
+			s, state, err := restored.CreateDataDir(cmd.Context(), args[0], dir, opts)
 			if err != nil {
 				return err
 			}
