@@ -7,34 +7,34 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// State summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.
-type State string
+// PodState summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.
+type PodState string
 
 // The states of a pod. If several apply, the pod has the first of them.
 const (
-	Succeeded     State = "Succeeded"
-	Failed        State = "Failed"
-	Terminating   State = "Terminating"
-	Unschedulable State = "Unschedulable" // not bound to a node
-	Unreachable   State = "Unreachable"   // its node is lost or does not respond
-	Ready         State = "Ready"
-	CrashLooping  State = "CrashLooping" // a container is in CrashLoopBackOff
-	Starting      State = "Starting"     // bound to a node, but still Pending
-	NotReady      State = "NotReady"
+	Succeeded     PodState = "Succeeded"
+	Failed        PodState = "Failed"
+	Terminating   PodState = "Terminating"
+	Unschedulable PodState = "Unschedulable" // not bound to a node
+	Unreachable   PodState = "Unreachable"   // its node is lost or does not respond
+	Ready         PodState = "Ready"
+	CrashLooping  PodState = "CrashLooping" // a container is in CrashLoopBackOff
+	Starting      PodState = "Starting"     // bound to a node, but still Pending
+	NotReady      PodState = "NotReady"
 )
 
 // States lists all states.
-var States = []State{Succeeded, Failed, Terminating, Unschedulable, Unreachable, Ready, CrashLooping, Starting, NotReady}
+var States = []PodState{Succeeded, Failed, Terminating, Unschedulable, Unreachable, Ready, CrashLooping, Starting, NotReady}
 
 // State returns the pod's state.
-func (p *Pod) State(v *store.View) State {
+func (p *Pod) State(v *store.View) PodState {
 	s := &spec.PodStatus{Phase: spec.PhasePending}
 	if reported := p.Current(); reported != nil {
 		s = &reported.Status
 	}
 	switch {
 	case s.Phase.Final():
-		return State(s.Phase)
+		return PodState(s.Phase)
 	case p.Deleting():
 		return Terminating
 	case p.Binding == nil:

@@ -99,7 +99,7 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 }
 
 func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {
-	phases, states, stages := map[spec.Phase]float64{}, map[fleet.State]float64{}, map[string]float64{}
+	phases, states, stages := map[spec.Phase]float64{}, map[fleet.PodState]float64{}, map[string]float64{}
 	for i := range pods {
 		p := &pods[i]
 		phase, state := p.Phase(), p.State(v)
