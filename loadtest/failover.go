@@ -55,7 +55,7 @@ func (c *FailoverConfig) check() error {
 			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
 		}
 	}
-	impossible := hosts.Possible()
+	impossible := hosts.CheckSupport()
 	switch {
 	case impossible != nil && slices.Contains(c.Kinds, LossCut):
 		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", LossCut, impossible)

@@ -117,7 +117,7 @@ func TestMarkerFileSpeedsUpWriter(t *testing.T) {
 
 func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 	cfg := FailoverConfig{Agents: 3, Rounds: 1}
-	all, err := cfg, hosts.Possible()
+	all, err := cfg, hosts.CheckSupport()
 	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
 		t.Errorf("%v, kinds %v, hosts.Possible: %v", problem, all.Kinds, err)
 	}

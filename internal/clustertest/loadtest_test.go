@@ -35,7 +35,7 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	for _, kind := range []string{loadtest.LossKill, loadtest.LossCut} {
 		t.Run(kind, func(t *testing.T) {
-			if err := hosts.Possible(); err != nil && kind == loadtest.LossCut {
+			if err := hosts.CheckSupport(); err != nil && kind == loadtest.LossCut {
 				t.Skip(err)
 			}
 			test(t, kind)

@@ -82,8 +82,8 @@ var nets atomic.Int64
 
 var errNotRoot = errors.New("simulated hosts require root")
 
-// Possible returns nil if this process can create hosts, and otherwise the reason.
-func Possible() error {
+// CheckSupport returns nil if this process can create hosts, and otherwise the reason.
+func CheckSupport() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}

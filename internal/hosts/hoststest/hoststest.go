@@ -31,7 +31,7 @@ type Net struct {
 // that this is a failure for root in CI.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
-	if err := hosts.Possible(); err != nil {
+	if err := hosts.CheckSupport(); err != nil {
 		if os.Geteuid() == 0 && os.Getenv("CI") != "" {
 			t.Fatal(err)
 		}
