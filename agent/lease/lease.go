@@ -248,7 +248,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 	}
 	page, now := l.cfg.Page(), l.cfg.Now()
 	// A supervisor exits immediately if its deadline is missing or too close.
-	if at, ok := l.holder.Deadline(b); !ok || at-now < fence.StartLead {
+	if at, ok := l.holder.Deadline(b); !ok || at-now < fence.MinTimeToStart {
 		return 0, l.acked, fmt.Errorf("lease not yet extended: %w", ErrNotAssigned)
 	}
 	if h := l.slots[b]; h != nil {

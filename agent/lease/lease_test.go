@@ -222,7 +222,7 @@ func TestSlotNeedsAssignmentAndAcknowledgement(t *testing.T) {
 	b.Sent(n, 1)
 	b.Acked(n, 1, ttl)
 	b.slot(web)
-	b.now += ttl - fence.StartLead + 1
+	b.now += ttl - fence.MinTimeToStart + 1
 	refused("with under a second left")
 	if _, err := b.Hello(); err != nil {
 		t.Fatal(err)

@@ -29,7 +29,7 @@ type podFence struct {
 	steps *fence.Supervisor
 }
 
-// startFence maps the fence page and arms the kill timer. It fails with CodeFenced if less than fence.StartLead remains.
+// startFence maps the fence page and arms the kill timer. It fails with CodeFenced if less than fence.MinTimeToStart remains.
 func startFence(p *pod) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -71,19 +71,19 @@ func (f *podFence) advance() (fence.Step, error) {
 				return step, err
 			}
 		case fence.Refuse:
-			return step, newError(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
+			return step, newError(CodeFenced, "lease expired, or ends within "+fence.MinTimeToStart.String())
 		default:
 			return step, nil
 		}
 	}
 }
 
-// mayStart fails with CodeFenced if less than fence.StartLead remains.
+// mayStart fails with CodeFenced if less than fence.MinTimeToStart remains.
 func (f *podFence) mayStart() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.steps.MayStart(Boottime(), f.deadline()) {
-		return newError(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
+		return newError(CodeFenced, "lease expired, or ends within "+fence.MinTimeToStart.String())
 	}
 	return nil
 }

@@ -455,7 +455,7 @@ func TestSupervisorPublishesAndArmsBeforeStart(t *testing.T) {
 	}
 }
 
-func TestSupervisorRefusesWithLessThanStartLead(t *testing.T) {
+func TestSupervisorRefusesWithLessThanMinTimeToStart(t *testing.T) {
 	for page, refused := range map[time.Duration]bool{0: true, 100500 * time.Millisecond: true, 101 * time.Second: false} {
 		if st := NewSupervisor(0).Next(100*time.Second, page); (st.Action == Refuse) != refused {
 			t.Errorf("%v: %+v", page, st)
@@ -501,7 +501,7 @@ func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 					t.Fatalf("armed %v, published %v, page %v", armed, published, page)
 				}
 			case Wait:
-				if s.MayStart(now, page) && (armed-now < StartLead || page-now < StartLead) {
+				if s.MayStart(now, page) && (armed-now < MinTimeToStart || page-now < MinTimeToStart) {
 					t.Fatalf("may start at %v, armed %v, page %v", now, armed, page)
 				}
 			}

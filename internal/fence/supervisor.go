@@ -3,8 +3,8 @@ package fence
 import "time"
 
 const (
-	// StartLead is the minimum time that must remain before the deadline for a container to start.
-	StartLead = time.Second
+	// MinTimeToStart is the minimum time that must remain before the deadline for a container to start.
+	MinTimeToStart = time.Second
 	// MaxTermLead caps the grace period between SIGTERM and SIGKILL when the lease expires.
 	MaxTermLead = 500 * time.Millisecond
 	// minPollInterval is the minimum time between two polls of the fence page.
@@ -24,7 +24,7 @@ const (
 	Arm
 	// Term means send the stop signal to the containers. The kill timer stays armed. This action is final.
 	Term
-	// Refuse means do not start the pod, because less than StartLead remains. This action is final.
+	// Refuse means do not start the pod, because less than MinTimeToStart remains. This action is final.
 	Refuse
 )
 
@@ -79,7 +79,7 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
 		return Step{Action: Wait, Until: now + time.Hour}
-	case s.armed == 0 && page-now < StartLead:
+	case s.armed == 0 && page-now < MinTimeToStart:
 		s.stage = ended
 		return Step{Action: Refuse}
 	case page == 0: // the slot was reassigned, so kill the pod now and do not write to the slot
@@ -107,10 +107,10 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. Both the armed deadline and the page's deadline must be at least StartLead away.
+// MayStart reports whether a container may start. Both the armed deadline and the page's deadline must be at least MinTimeToStart away.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
-	if s.stage == ended || page-now < StartLead {
+	if s.stage == ended || page-now < MinTimeToStart {
 		return false
 	}
-	return s.startBeforeArming || s.armed-now >= StartLead
+	return s.startBeforeArming || s.armed-now >= MinTimeToStart
 }
