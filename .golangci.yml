@@ -159,7 +159,7 @@ linters:
             - pkg: github.com/musterhq/muster/gen
               desc: use the types of internal/spec; proto types are for the API and the store
         k8s:
-          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go", "!${base-path}/cmd/muster/client/print.go", "!${base-path}/cmd/muster/client/columns.go"]
+          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go", "!${base-path}/cmd/muster/client/print.go", "!${base-path}/cmd/muster/client/custom_columns.go"]
           deny:
             - pkg: k8s.io
               desc: only internal/manifest may import Kubernetes types

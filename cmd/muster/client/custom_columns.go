@@ -17,6 +17,7 @@ import (
 )
 
 // This file implements the options of "get" that read the JSON of an object: custom columns, --sort-by and --field-selector.
+// The standard columns are declared in internal/kind.
 
 // maxColumns limits the number of columns in -L and custom-columns.
 const maxColumns = 64
