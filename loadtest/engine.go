@@ -148,10 +148,10 @@ type engine struct {
 
 // rows yields the probes, each with a separate pod and spec. It creates them lazily, so that the measured memory includes only
 // the data that the prober retains.
-func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
+func (e *engine) rows(now time.Time) iter.Seq[prober.Target] {
 	j := e.job
 	period := cmp.Or(j.Period, minPeriod)
-	return func(yield func(prober.Row) bool) {
+	return func(yield func(prober.Target) bool) {
 		address := j.Base
 		for i := range j.Targets {
 			port := int32(j.Port)
@@ -162,7 +162,7 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 				port = int32(j.FailingPort)
 			}
 			id := podUID(i, j.Seed)
-			row := prober.Row{
+			row := prober.Target{
 				ID:  spec.ProbeID{PodUID: id, Container: "main", Kind: spec.Readiness},
 				Pod: spec.ObjectName{Namespace: "loadtest", Name: fmt.Sprintf("pod-%d", i)},
 				Probe: &spec.Probe{
@@ -269,7 +269,7 @@ func (e *engine) run(ctx context.Context) error {
 		sleep(ctx, probeTimeout)
 	}
 	if j.Period > 0 {
-		r.Spread = rec.spread(prober.Slot(j.Period))
+		r.Spread = rec.spread(prober.SlotWidth(j.Period))
 	}
 	e.fill(r, rec.result(set.Add(j.Period)))
 	r.RSS, r.Anon = w.rss, w.anon

@@ -27,7 +27,7 @@ type dueAttempt struct {
 // up to that time.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
-	if early > int64(prober.Slot(time.Duration(period))) {
+	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
 	if s.due == 0 || early > 0 { // an attempt can be up to one slot early, because the period may not be a multiple of the slot

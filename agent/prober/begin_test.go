@@ -67,7 +67,7 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 			Metrics: r, Log: slog.New(slog.DiscardHandler),
 		})
 		for _, address := range []string{"over", "under way", "at once", "errored", "never", "another"} {
-			p.Set(Row{
+			p.Set(Target{
 				ID:      spec.ProbeID{PodUID: address, Container: "main", Kind: spec.Readiness},
 				Address: address, Instance: "i", Running: true, Started: true,
 				Probe: &spec.Probe{
@@ -130,23 +130,23 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go func() { _ = p.Run(ctx) }()
-		row := Row{
+		target := Target{
 			ID: spec.ProbeID{PodUID: "a", Container: "main", Kind: spec.Readiness}, Address: "1", Instance: "i", Running: true, Started: true,
 			Probe: &spec.Probe{
 				Period: 10 * time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3, Handler: spec.Handler{TCP: &spec.TCPAction{}},
 			},
 		}
 		for _, change := range []func(){
-			func() {}, func() { row.Address = "2" }, func() { row.Instance = "j" }, func() { row.Ports = []spec.Port{{Name: "a", Number: 1}} },
-			func() { other := *row.Probe; other.FailureThreshold = 4; row.Probe = &other },
+			func() {}, func() { target.Address = "2" }, func() { target.Instance = "j" }, func() { target.Ports = []spec.Port{{Name: "a", Number: 1}} },
+			func() { other := *target.Probe; other.FailureThreshold = 4; target.Probe = &other },
 		} {
 			change()
-			p.Set(row)
+			p.Set(target)
 			time.Sleep(time.Minute)
 			mu.Lock()
-			if q := asked[len(asked)-1]; q.Address != row.Address || q.Instance != row.Instance ||
-				len(q.Ports) != len(row.Ports) || q.Probe != row.Probe {
-				t.Errorf("requested %+v, want %+v", q, row)
+			if q := asked[len(asked)-1]; q.Address != target.Address || q.Instance != target.Instance ||
+				len(q.Ports) != len(target.Ports) || q.Probe != target.Probe {
+				t.Errorf("requested %+v, want %+v", q, target)
 			}
 			mu.Unlock()
 		}

@@ -91,7 +91,7 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		for i := range rows {
-			p.Set(Row{
+			p.Set(Target{
 				ID: spec.ProbeID{PodUID: strings.Repeat("x", i), Container: "main", Kind: spec.Liveness}, Instance: "i", Running: true, Started: true,
 				Probe: &spec.Probe{
 					Period: time.Second, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 1, Handler: spec.Handler{TCP: &spec.TCPAction{}},

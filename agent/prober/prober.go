@@ -1,6 +1,6 @@
 // Package prober schedules the probes of a node, runs them with limited concurrency and reports the results.
 //
-// A waiting probe is a row in a timing wheel (wheel.go) and has no goroutine or timer. Probes that are due at about the same time
+// A waiting probe is an entry in a timing wheel (wheel.go) and has no goroutine or timer. Probes that are due at about the same time
 // share one wake-up. stall.go and overload.go handle an agent that is short of CPU.
 //
 // agent/probe executes a single attempt, and agent/health applies the thresholds. Rule numbers refer to docs/probes.md.
@@ -36,9 +36,9 @@ const (
 	maxOutput = 1 << 10
 )
 
-// Slot returns the scheduling granularity for a probe period. Unless the agent is short of CPU, an attempt starts at most that
+// SlotWidth returns the scheduling granularity for a probe period. Unless the agent is short of CPU, an attempt starts at most that
 // much after its due time. Wider slots save CPU, because more probes share a wake-up.
-func Slot(period time.Duration) time.Duration {
+func SlotWidth(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
 		return MaxSlot
@@ -48,8 +48,8 @@ func Slot(period time.Duration) time.Duration {
 	return FineSlot
 }
 
-// Row describes one probe and the state of its container.
-type Row struct {
+// Target describes one probe and the state of its container.
+type Target struct {
 	ID      spec.ProbeID
 	Pod     spec.ObjectName
 	Probe   *spec.Probe
@@ -86,7 +86,7 @@ type Config struct {
 	// Begin starts an attempt without blocking; see probe.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
 	// Report is called for every attempt that is not a plain success, changes the verdict, or follows an errored attempt. See
-	// also Row.ReportFirst.
+	// also Target.ReportFirst.
 	Report func(Report)
 	// Result is called with the final attempt of every run.
 	Result func(spec.ProbeID, spec.Attempt)
@@ -112,17 +112,17 @@ type Metrics interface {
 	Lag(d time.Duration)
 }
 
-// row is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
-type row struct {
+// entry is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
+type entry struct {
 	id  spec.ProbeID
 	pod spec.ObjectName
 	// request is replaced rather than modified, because a running attempt may still use it.
 	request *probe.Request
 	tracker health.Tracker
 	phase   time.Duration
-	// started is Row.StartedAt converted to the monotonic clock.
+	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the scheduled time, from which the period is counted. due is the end of the slot in which the row is queued.
+	// at is the scheduled time, from which the period is counted. due is the end of the slot in which the entry is queued.
 	at, due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
@@ -152,9 +152,9 @@ type Prober struct {
 
 	monitor stallMonitor
 
-	mu    sync.Mutex
-	rows  map[spec.ProbeID]*row
-	wheel wheel
+	mu      sync.Mutex
+	entries map[spec.ProbeID]*entry
+	wheel   wheel
 	// free has up to MaxInFlight finished runs for reuse.
 	free     []*run
 	overload overload
@@ -164,7 +164,7 @@ type Prober struct {
 func New(cfg Config) *Prober {
 	return &Prober{
 		cfg: cfg, clock: clock{time.Now()}, wake: make(chan struct{}, 1), slots: make(chan struct{}, MaxInFlight), runs: make(chan *run),
-		rows: map[spec.ProbeID]*row{},
+		entries: map[spec.ProbeID]*entry{},
 	}
 }
 
@@ -177,21 +177,21 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase returns the time from at to the row's next phase offset. It is less than one period.
-func (w *row) untilPhase(at moment) time.Duration {
+// untilPhase returns the time from at to the entry's next phase offset. It is less than one period.
+func (w *entry) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
 }
 
 // Set adds or updates a probe. A new instance resets the probe's counters and verdict.
-func (p *Prober) Set(r Row) {
+func (p *Prober) Set(r Target) {
 	at := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.rows[r.ID]
+	w := p.entries[r.ID]
 	if w == nil {
-		w = &row{id: r.ID, tracker: health.New(r.ID.Kind, r.Probe), phase: phaseOf(r.ID, r.Probe.Period)}
-		p.rows[r.ID] = w
+		w = &entry{id: r.ID, tracker: health.New(r.ID.Kind, r.Probe), phase: phaseOf(r.ID, r.Probe.Period)}
+		p.entries[r.ID] = w
 	}
 	fresh := w.request == nil || r.Instance != w.request.Instance || w.tracker.Instance() == ""
 	if fresh || r.Probe != w.request.Probe || r.Address != w.request.Address || !slices.Equal(r.Ports, w.request.Ports) {
@@ -231,9 +231,9 @@ func (p *Prober) Set(r Row) {
 func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.rows[id]; w != nil {
+	if w := p.entries[id]; w != nil {
 		w.removed = true
-		delete(p.rows, id)
+		delete(p.entries, id)
 		p.cfg.Removed(w.pod, id)
 	}
 }
@@ -242,7 +242,7 @@ func (p *Prober) Remove(id spec.ProbeID) {
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.rows[id]
+	w := p.entries[id]
 	now := time.Now()
 	if w == nil || !w.tracker.Open(now) {
 		return
@@ -265,22 +265,22 @@ func (p *Prober) Lateness() spec.ProbeLateness {
 func (p *Prober) States() []spec.ProbeState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	out := make([]spec.ProbeState, 0, len(p.rows))
-	for _, w := range p.rows {
+	out := make([]spec.ProbeState, 0, len(p.entries))
+	for _, w := range p.entries {
 		out = append(out, w.state(p.last(w)))
 	}
 	return out
 }
 
-// last returns the row's latest attempt, or nil.
-func (p *Prober) last(w *row) *spec.Attempt {
+// last returns the entry's latest attempt, or nil.
+func (p *Prober) last(w *entry) *spec.Attempt {
 	if p.cfg.Last == nil {
 		return nil
 	}
 	return p.cfg.Last(w.id)
 }
 
-func (w *row) state(last *spec.Attempt) spec.ProbeState {
+func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 	cfg := w.request.Probe
 	return spec.ProbeState{
 		ID: w.id, Pod: w.pod, Handler: cfg.HandlerName(), Period: cfg.Period, Verdict: w.tracker.Verdict(),
@@ -288,10 +288,10 @@ func (w *row) state(last *spec.Attempt) spec.ProbeState {
 	}
 }
 
-// queue schedules the row to run at when, replacing any earlier schedule. Its next period is counted from at.
-func (p *Prober) queue(w *row, at, when moment) {
+// queue schedules the entry to run at when, replacing any earlier schedule. Its next period is counted from at.
+func (p *Prober) queue(w *entry, at, when moment) {
 	w.at, w.queued = at, true
-	if p.wheel.add(w, when, Slot(w.request.Probe.Period)) {
+	if p.wheel.add(w, when, SlotWidth(w.request.Probe.Period)) {
 		wake.Notify(p.wake)
 	}
 }
@@ -301,7 +301,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	defer p.wg.Wait()
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	var waiting []*row
+	var waiting []*entry
 	for {
 		p.mu.Lock()
 		waiting = p.wheel.take(p.clock.now(), waiting)
@@ -332,8 +332,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 }
 
-// begin starts a run of the row if it is due. It returns false if MaxInFlight is reached.
-func (p *Prober) begin(ctx context.Context, w *row) bool {
+// begin starts a run of the entry if it is due. It returns false if MaxInFlight is reached.
+func (p *Prober) begin(ctx context.Context, w *entry) bool {
 	now := time.Now()
 	r, ok := p.admit(w, now)
 	if r == nil {
@@ -357,9 +357,9 @@ func (p *Prober) begin(ctx context.Context, w *row) bool {
 	return true
 }
 
-// admit takes a concurrency slot and returns a run for the row. It returns nil, true if the row should not run now, and nil,
+// admit takes a concurrency slot and returns a run for the entry. It returns nil, true if the entry should not run now, and nil,
 // false if no slot is free.
-func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
+func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	lag := p.clock.of(now).sub(w.due)
@@ -386,7 +386,7 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	} else {
 		r = &run{p: p, watched: watch{m: &p.monitor}}
 	}
-	r.row, r.request, r.lag, r.made = w, w.request, lag, 0
+	r.entry, r.request, r.lag, r.made = w, w.request, lag, 0
 	if stats, changed := p.overload.begin(now, lag, w.request.Probe.Period); changed && p.cfg.Overload != nil {
 		p.cfg.Overload(stats)
 	}
@@ -397,7 +397,7 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 type run struct {
 	p       *Prober
 	ctx     context.Context
-	row     *row
+	entry   *entry
 	request *probe.Request
 	// began is the start of the current attempt, lag is how late the run started, and made counts the finished attempts.
 	began time.Time
@@ -473,7 +473,7 @@ func (r *run) end(res *probe.Result, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
 	r.applyResult(res, lateness)
-	r.ctx, r.row, r.request = nil, nil, nil
+	r.ctx, r.entry, r.request = nil, nil, nil
 	p.free = append(p.free, r)
 	p.mu.Unlock()
 	<-p.slots
@@ -481,7 +481,7 @@ func (r *run) end(res *probe.Result, lateness time.Duration) {
 
 // applyResult records the result and schedules the next run. It drops results for removed probes and replaced instances.
 func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
-	p, w := r.p, r.row
+	p, w := r.p, r.entry
 	took := time.Since(r.began)
 	w.running = false
 	if w.removed || r.ctx.Err() != nil {
@@ -510,8 +510,8 @@ func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Resul
 	return p.cfg.Attempt(ctx, q)
 }
 
-// record updates the row's verdict with a result and calls the callbacks.
-func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag time.Duration) {
+// record updates the entry's verdict with a result and calls the callbacks.
+func (p *Prober) record(w *entry, res *probe.Result, start time.Time, took, lag time.Duration) {
 	now := time.Now()
 	result := resultOf(res.Outcome)
 	a := spec.Attempt{
@@ -567,16 +567,16 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext queues the row for its next period. Periods that were missed before the run began are skipped, so a stall causes
+// scheduleNext queues the entry for its next period. Periods that were missed before the run began are skipped, so a stall causes
 // no burst. Periods that were missed during the run merge into one attempt (rule 5.1.3).
 //
 // Pods that start together would always be probed together. To spread them, each success delays the next run by up to a tenth of
-// the period, until the row reaches its phase offset.
-func (p *Prober) scheduleNext(w *row, began moment) {
+// the period, until the entry reaches its phase offset.
+func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false
 	if !w.tracker.Enabled() {
-		return // Set queues the row when the probe is enabled again
+		return // Set queues the entry when the probe is enabled again
 	}
 	now, period := p.clock.now(), w.request.Probe.Period
 	if again {

@@ -38,7 +38,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for d in a synctest bubble. set adds the rows.
+// probing runs a prober for d in a synctest bubble. set adds the targets.
 func probing(
 	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder),
 ) *recorder {
@@ -84,8 +84,8 @@ func hanging(ctx context.Context, q *probe.Request) probe.Result {
 	return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 }
 
-func livenessRow(name string, period time.Duration) Row {
-	return Row{
+func livenessRow(name string, period time.Duration) Target {
+	return Target{
 		ID: spec.ProbeID{PodUID: name, Container: "c", Kind: spec.Liveness}, Instance: "a", Running: true, Started: true, StartedAt: time.Now(),
 		Probe: &spec.Probe{Period: period, Timeout: time.Second, SuccessThreshold: 1, FailureThreshold: 3},
 	}
@@ -109,13 +109,13 @@ func TestHangingProbeFailsAfterThreshold(t *testing.T) {
 
 func TestPeriodsAreExactOnceTheyHaveDriftedApart(t *testing.T) {
 	for _, period := range []time.Duration{100 * time.Millisecond, 333 * time.Millisecond, time.Second, 10 * time.Second} {
-		row := Row{}
-		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) { row = livenessRow("p", period); r.Set(row) })
-		starts := r.starts[row.ID]
+		target := Target{}
+		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) { target = livenessRow("p", period); r.Set(target) })
+		starts := r.starts[target.ID]
 		if len(starts) < 999 || len(starts) > 1001 {
 			t.Errorf("period %v: %d attempts in 1000 periods", period, len(starts))
 		}
-		width := Slot(period)
+		width := SlotWidth(period)
 		for i, at := range starts[1:] {
 			if gap := at - starts[i]; gap < period-width || gap > period+period/10+width {
 				t.Fatalf("period %v: attempt %d comes %v after the one before", period, i+1, gap)
@@ -155,13 +155,13 @@ func TestProbesOfPodsThatStartTogetherDriftApart(t *testing.T) {
 }
 
 func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 5*time.Minute, always(spec.OutcomeFailure), func(r *recorder) {
-		row = livenessRow("p", 10*time.Second)
-		row.Probe.FailureThreshold = 1000
-		r.Set(row)
+		target = livenessRow("p", 10*time.Second)
+		target.Probe.FailureThreshold = 1000
+		r.Set(target)
 	})
-	for i, at := range r.starts[row.ID] {
+	for i, at := range r.starts[target.ID] {
 		if want := time.Duration(i) * 10 * time.Second; at < want || at > want+MaxSlot {
 			t.Fatalf("attempt %d after %v, want %v: failure detection must not be delayed", i, at, want)
 		}
@@ -170,13 +170,13 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 
 // Rules 5.1.2, 5.3.1 and 5.3.3. For 5.1.2 and 5.3.3, muster deliberately differs from the kubelet.
 func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = livenessRow("p", 30*time.Second)
-		row.Probe.InitialDelay = 7 * time.Second
-		r.Set(row)
+		target = livenessRow("p", 30*time.Second)
+		target.Probe.InitialDelay = 7 * time.Second
+		r.Set(target)
 	})
-	if first := r.starts[row.ID][0]; first < 7*time.Second || first > 7*time.Second+MaxSlot {
+	if first := r.starts[target.ID][0]; first < 7*time.Second || first > 7*time.Second+MaxSlot {
 		t.Errorf("first attempt after %v, want 7 s", first)
 	}
 }
@@ -184,53 +184,53 @@ func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 // StartedAt is a wall-clock time, so setting the clock can shift it even for the same instance.
 func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
-		row := Row{}
+		target := Target{}
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-			row = livenessRow("p", 30*time.Second)
-			row.Probe.InitialDelay = 7 * time.Second
+			target = livenessRow("p", 30*time.Second)
+			target.Probe.InitialDelay = 7 * time.Second
 			started := time.Now().Round(0)
 			for _, by := range stats {
-				row.StartedAt = started.Add(by)
-				r.Set(row)
-				r.Trigger(row.ID)
+				target.StartedAt = started.Add(by)
+				r.Set(target)
+				r.Trigger(target.ID)
 				time.Sleep(time.Second)
 			}
 		})
-		if starts := r.starts[row.ID]; len(starts) == 0 || starts[0] < 7*time.Second || starts[0] > 7*time.Second+MaxSlot {
+		if starts := r.starts[target.ID]; len(starts) == 0 || starts[0] < 7*time.Second || starts[0] > 7*time.Second+MaxSlot {
 			t.Errorf("set %s: attempts after %v, want the first after 7 s", name, starts)
 		}
 	}
 }
 
 func TestLivenessRunsAsSoonAsNewInstanceStarts(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 30*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = livenessRow("p", time.Minute)
-		r.Set(row)
+		target = livenessRow("p", time.Minute)
+		r.Set(target)
 		time.Sleep(5 * time.Second)
-		row.Instance, row.Started, row.StartedAt = "b", false, time.Now()
-		r.Set(row)
+		target.Instance, target.Started, target.StartedAt = "b", false, time.Now()
+		r.Set(target)
 		time.Sleep(5 * time.Second)
-		row.Started = true
-		r.Set(row)
+		target.Started = true
+		r.Set(target)
 	})
-	if starts := r.starts[row.ID]; len(starts) != 2 || starts[1] < 10*time.Second || starts[1] > 10*time.Second+MaxSlot {
+	if starts := r.starts[target.ID]; len(starts) != 2 || starts[1] < 10*time.Second || starts[1] > 10*time.Second+MaxSlot {
 		t.Errorf("attempts after %v, want one of the new instance after 10 s", starts)
 	}
 }
 
 func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 50*time.Second, hanging, func(r *recorder) {
-		row = livenessRow("p", time.Minute)
-		row.Probe.Timeout = 20 * time.Second
-		r.Set(row)
+		target = livenessRow("p", time.Minute)
+		target.Probe.Timeout = 20 * time.Second
+		r.Set(target)
 		time.Sleep(5 * time.Second)
-		row.Instance, row.StartedAt = "b", time.Now()
-		r.Set(row)
+		target.Instance, target.StartedAt = "b", time.Now()
+		r.Set(target)
 	})
 	// The attempt on the previous instance is discarded.
-	if starts := r.starts[row.ID]; len(starts) != 1 || starts[0] < 20*time.Second || starts[0] > 20*time.Second+MaxSlot {
+	if starts := r.starts[target.ID]; len(starts) != 1 || starts[0] < 20*time.Second || starts[0] > 20*time.Second+MaxSlot {
 		t.Errorf("attempts after %v, want one after 20 s", starts)
 	}
 }
@@ -246,9 +246,9 @@ func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 		return probe.Result{Outcome: spec.OutcomeSuccess}
 	}, func(r *recorder) {
 		for i := range 1000 {
-			row := livenessRow(fmt.Sprint(i), 10*time.Second)
-			row.Adopted = true
-			r.Set(row)
+			target := livenessRow(fmt.Sprint(i), 10*time.Second)
+			target.Adopted = true
+			r.Set(target)
 		}
 	})
 	if most > 500 {
@@ -309,15 +309,15 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 
 // Rule 5.1.3 for triggers.
 func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 20*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = livenessRow("p", 10*time.Second)
-		row.ID.Kind = spec.Readiness
-		r.Set(row)
+		target = livenessRow("p", 10*time.Second)
+		target.ID.Kind = spec.Readiness
+		r.Set(target)
 		time.Sleep(4 * time.Second)
-		r.Trigger(row.ID)
+		r.Trigger(target.ID)
 	})
-	starts := r.starts[row.ID]
+	starts := r.starts[target.ID]
 	if len(starts) != 3 || starts[1] < 4*time.Second || starts[1] > 4*time.Second+MaxSlot ||
 		starts[2] < 14*time.Second || starts[2] > 15*time.Second+2*MaxSlot {
 		t.Errorf("attempts at %v, want 0, 4 s, and a period and at most a tenth later", starts)
@@ -325,30 +325,30 @@ func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 }
 
 func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = livenessRow("p", 30*time.Second)
-		row.Started = false
-		r.Set(row)
+		target = livenessRow("p", 30*time.Second)
+		target.Started = false
+		r.Set(target)
 		time.Sleep(5 * time.Second)
-		row.Started = true
-		r.Set(row)
+		target.Started = true
+		r.Set(target)
 	})
-	if starts := r.starts[row.ID]; len(starts) == 0 || starts[0] < 5*time.Second || starts[0] > 5*time.Second+MaxSlot {
+	if starts := r.starts[target.ID]; len(starts) == 0 || starts[0] < 5*time.Second || starts[0] > 5*time.Second+MaxSlot {
 		t.Errorf("attempts at %v, want the first at 5 s", starts)
 	}
 }
 
 // Rule 5.1.4.
 func TestRemovedProbeStopsRunning(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-		row = livenessRow("p", time.Second)
-		r.Set(row)
+		target = livenessRow("p", time.Second)
+		r.Set(target)
 		time.Sleep(2500 * time.Millisecond)
-		r.Remove(row.ID)
+		r.Remove(target.ID)
 	})
-	if n := len(r.starts[row.ID]); n != 3 {
+	if n := len(r.starts[target.ID]); n != 3 {
 		t.Errorf("%d attempts, want 3", n)
 	}
 	if left := r.States(); len(left) != 0 {
@@ -358,7 +358,7 @@ func TestRemovedProbeStopsRunning(t *testing.T) {
 
 // Rule 5.1.3, and section 6.
 func TestSlowProbeBlocksNoOther(t *testing.T) {
-	slow, quick := Row{}, Row{}
+	slow, quick := Target{}, Target{}
 	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *probe.Request) probe.Result {
 		if q.Probe.Timeout == 5*time.Second {
 			return hanging(ctx, q)
@@ -385,7 +385,7 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 		name        string
 		began, took time.Duration // began is relative to the due time
 		overloaded  bool
-		next, then  time.Duration // the expected row.due and row.at
+		next, then  time.Duration // the expected entry.due and entry.at
 	}{
 		{"on time", 0, 100 * ms, false, 1000 * ms, 1000 * ms},
 		{"slightly longer than a period", 0, 1100 * ms, false, 1100 * ms, 1000 * ms},
@@ -400,12 +400,12 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := New(Config{StateChanged: func(spec.ProbeState) {}})
 				p.Set(livenessRow("p", time.Second))
-				w := p.rows[livenessRow("p", time.Second).ID]
+				w := p.entries[livenessRow("p", time.Second).ID]
 				due := w.at
 				w.phase, w.last, p.overload.active = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
 				time.Sleep(c.began + c.took)
 				p.scheduleNext(w, due.add(c.began))
-				if next := w.due.sub(due); next < c.next || next > c.next+Slot(time.Second) || w.at.sub(due) != c.then {
+				if next := w.due.sub(due); next < c.next || next > c.next+SlotWidth(time.Second) || w.at.sub(due) != c.then {
 					t.Errorf("the next attempt runs after %v, for the tick at %v; want %v, %v", next, w.at.sub(due), c.next, c.then)
 				}
 			})
@@ -414,7 +414,7 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 }
 
 func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	var well atomic.Bool
 	r := probing(t, time.Minute, func(context.Context, *probe.Request) probe.Result {
 		if well.Load() {
@@ -422,15 +422,15 @@ func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
-		row = livenessRow("p", 10*time.Second)
-		r.Set(row)
+		target = livenessRow("p", 10*time.Second)
+		r.Set(target)
 		time.Sleep(20*time.Second + time.Millisecond)
-		row.Deferred = true
-		r.Set(row)
+		target.Deferred = true
+		r.Set(target)
 		time.Sleep(15 * time.Second)
 		well.Store(true)
 	})
-	if got := r.starts[row.ID]; len(got) != 6 || got[3] < 30*time.Second || got[3] > 30*time.Second+MaxSlot {
+	if got := r.starts[target.ID]; len(got) != 6 || got[3] < 30*time.Second || got[3] > 30*time.Second+MaxSlot {
 		t.Errorf("attempts at %v, want one every 10 s", got)
 	}
 	if last := r.reports[len(r.reports)-1]; last.Outcome != spec.OutcomeSuccess || last.Verdict != spec.ResultSuccess {
@@ -441,12 +441,12 @@ func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
 func TestReportFirstReportsOnlyFirstSuccess(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
-			row := livenessRow("p", 10*time.Second)
-			row.ReportFirst = guarded
-			r.Set(row)
+			target := livenessRow("p", 10*time.Second)
+			target.ReportFirst = guarded
+			r.Set(target)
 			time.Sleep(35 * time.Second)
-			row.Instance = "b"
-			r.Set(row)
+			target.Instance = "b"
+			r.Set(target)
 		})
 		want := 0
 		if guarded {

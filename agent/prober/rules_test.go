@@ -21,10 +21,10 @@ func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
-		row := livenessRow("p", time.Second)
-		r.Set(row)
+		target := livenessRow("p", time.Second)
+		r.Set(target)
 		time.Sleep(time.Second)
-		r.Remove(row.ID)
+		r.Remove(target.ID)
 	})
 	if cut || !over || len(r.reports) != 0 {
 		t.Errorf("interrupted %v, finished %v, reports %v", cut, over, r.reports)
@@ -70,7 +70,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 
 // Rules 5.5.3, and 5.2.8 and 5.2.9 for a trigger.
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
-	delayed, gated := Row{}, Row{}
+	delayed, gated := Target{}, Target{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		delayed, gated = livenessRow("delayed", 30*time.Second), livenessRow("gated", 30*time.Second)
 		delayed.ID.Kind, gated.ID.Kind = spec.Readiness, spec.Readiness
@@ -102,9 +102,9 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 		}
 		return probe.Result{Outcome: o, CPU: -1}
 	}, func(r *recorder) {
-		row := livenessRow("p", 10*time.Second)
-		row.ID.Kind = spec.Readiness
-		r.Set(row)
+		target := livenessRow("p", 10*time.Second)
+		target.ID.Kind = spec.Readiness
+		r.Set(target)
 	})
 	var unread []spec.Result
 	for _, s := range r.states {
@@ -123,21 +123,21 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 
 // Rule 5.3.2: the kubelet truncates the start time to seconds, so its delay can end early. muster does not.
 func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		time.Sleep(900 * time.Millisecond)
-		row = livenessRow("p", 30*time.Second) // the start time is not a whole second
-		row.Probe.InitialDelay = 2 * time.Second
-		r.Set(row)
+		target = livenessRow("p", 30*time.Second) // the start time is not a whole second
+		target.Probe.InitialDelay = 2 * time.Second
+		r.Set(target)
 	})
-	if first := r.starts[row.ID][0]; first < 2900*time.Millisecond || first > 2900*time.Millisecond+MaxSlot {
+	if first := r.starts[target.ID][0]; first < 2900*time.Millisecond || first > 2900*time.Millisecond+MaxSlot {
 		t.Errorf("first attempt at %v, want 2.9 s", first)
 	}
 }
 
 // Rule 5.1.3: triggers during an attempt merge into one more attempt after it.
 func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
-	row := Row{}
+	target := Target{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {
 		select {
 		case <-ctx.Done():
@@ -145,14 +145,14 @@ func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 		}
 		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) {
-		row = livenessRow("p", 60*time.Second)
-		row.ID.Kind = spec.Readiness
-		r.Set(row)
+		target = livenessRow("p", 60*time.Second)
+		target.ID.Kind = spec.Readiness
+		r.Set(target)
 		time.Sleep(time.Second)
-		r.Trigger(row.ID)
-		r.Trigger(row.ID)
+		r.Trigger(target.ID)
+		r.Trigger(target.ID)
 	})
-	if starts := r.starts[row.ID]; len(starts) != 2 || starts[1] < 3*time.Second || starts[1] > 3*time.Second+2*MaxSlot {
+	if starts := r.starts[target.ID]; len(starts) != 2 || starts[1] < 3*time.Second || starts[1] > 3*time.Second+2*MaxSlot {
 		t.Errorf("attempts at %v, want one more at the end of the first", starts)
 	}
 }

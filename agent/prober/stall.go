@@ -125,7 +125,7 @@ func significantStall(lateness, timeout time.Duration) bool {
 
 // inconclusive reports whether a failure should be ignored because it timed out while the agent was stalled. Failures are ignored for at
 // most failureThreshold periods, so detecting a hung container takes at most twice the normal time.
-func (w *row) inconclusive(took, lateness time.Duration, now moment) bool {
+func (w *entry) inconclusive(took, lateness time.Duration, now moment) bool {
 	cfg := w.request.Probe
 	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {
 		return false

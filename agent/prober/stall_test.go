@@ -14,7 +14,7 @@ import (
 
 // runStalled runs a prober for d in a synctest bubble, with stalls simulated by late. It returns the reports and their times.
 func runStalled(
-	t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result,
+	t *testing.T, d time.Duration, target Target, attempt func(context.Context, *probe.Request) probe.Result,
 	late func(began time.Time) time.Duration,
 ) (reports []Report, at []time.Duration) {
 	t.Helper()
@@ -26,8 +26,8 @@ func runStalled(
 			Result: func(spec.ProbeID, spec.Attempt) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
-		row.StartedAt = time.Now()
-		p.Set(row)
+		target.StartedAt = time.Now()
+		p.Set(target)
 		ctx, cancel := context.WithTimeout(t.Context(), d)
 		defer cancel()
 		_ = p.Run(ctx)
@@ -40,10 +40,10 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 		period    time.Duration
 		threshold int32
 	}{{10 * time.Second, 3}, {10 * time.Second, 1}, {time.Second, 3}} {
-		row := livenessRow("p", c.period)
-		row.Probe.FailureThreshold = c.threshold
-		reports, at := runStalled(t, 5*time.Minute, row, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
-		normal := time.Duration(c.threshold)*c.period + row.Probe.Timeout
+		target := livenessRow("p", c.period)
+		target.Probe.FailureThreshold = c.threshold
+		reports, at := runStalled(t, 5*time.Minute, target, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
+		normal := time.Duration(c.threshold)*c.period + target.Probe.Timeout
 		doubts := 0
 		for i, r := range reports {
 			if r.Outcome == spec.OutcomeInconclusive {
@@ -76,9 +76,9 @@ func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 		}
 		return hanging(ctx, q)
 	}
-	row := livenessRow("p", 10*time.Second)
-	row.Probe.FailureThreshold = 1
-	reports, at := runStalled(t, 10*time.Minute, row, attempt, func(time.Time) time.Duration { return time.Second })
+	target := livenessRow("p", 10*time.Second)
+	target.Probe.FailureThreshold = 1
+	reports, at := runStalled(t, 10*time.Minute, target, attempt, func(time.Time) time.Duration { return time.Second })
 	for i, r := range reports {
 		if r.Verdict == spec.ResultFailure || r.Outcome == spec.OutcomeFailure {
 			t.Fatalf("after %v: %+v", at[i], r)

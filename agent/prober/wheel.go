@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// wheel groups waiting rows by the time slot in which they are due. A rescheduled row also stays in its old slot, so the caller
-// of take must check row.due.
+// wheel groups waiting entries by the time slot in which they are due. A rescheduled entry also stays in its old slot, so the caller
+// of take must check entry.due.
 type wheel struct {
-	slots map[moment][]*row
+	slots map[moment][]*entry
 	times times
 	// spare has the slices of expired slots, for reuse.
-	spare [][]*row
+	spare [][]*entry
 }
 
 // spareSlots limits the length of wheel.spare.
@@ -31,38 +31,38 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add rounds at up to a multiple of width, sets r.due to that time and queues the row there. It reports whether that created a
+// add rounds at up to a multiple of width, sets r.due to that time and queues the entry there. It reports whether that created a
 // new earliest slot.
-func (w *wheel) add(r *row, at moment, width time.Duration) (soonest bool) {
+func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {
-		w.slots = map[moment][]*row{}
+		w.slots = map[moment][]*entry{}
 	}
 	end := at
 	if rest := time.Duration(at) % width; rest != 0 {
 		end = at.add(width - rest)
 	}
 	r.due = end
-	rows, ok := w.slots[end]
+	entries, ok := w.slots[end]
 	if !ok {
 		heap.Push(&w.times, end)
 		if n := len(w.spare); n > 0 {
-			rows, w.spare = w.spare[n-1], w.spare[:n-1]
+			entries, w.spare = w.spare[n-1], w.spare[:n-1]
 		}
 	}
-	w.slots[end] = append(rows, r)
+	w.slots[end] = append(entries, r)
 	return w.times[0] == end && len(w.slots[end]) == 1
 }
 
-// take removes all expired slots and appends their rows to out.
-func (w *wheel) take(now moment, out []*row) []*row {
+// take removes all expired slots and appends their entries to out.
+func (w *wheel) take(now moment, out []*entry) []*entry {
 	for len(w.times) > 0 && w.times[0] <= now {
 		end := heap.Pop(&w.times).(moment)
-		rows := w.slots[end]
+		entries := w.slots[end]
 		delete(w.slots, end)
-		out = append(out, rows...)
-		clear(rows)
+		out = append(out, entries...)
+		clear(entries)
 		if len(w.spare) < spareSlots {
-			w.spare = append(w.spare, rows[:0])
+			w.spare = append(w.spare, entries[:0])
 		}
 	}
 	return out

@@ -144,7 +144,7 @@ type Lease interface {
 
 // Prober is the part of prober.Prober that a runner uses. Its methods must not block or call the runner.
 type Prober interface {
-	Set(prober.Row)
+	Set(prober.Target)
 	Remove(spec.ProbeID)
 	Trigger(spec.ProbeID)
 }

@@ -41,7 +41,7 @@ type fixture struct {
 	stop       func()
 
 	mu      sync.Mutex
-	rows    map[spec.ProbeID]prober.Row
+	rows    map[spec.ProbeID]prober.Target
 	reports *runner.Reports
 	pulls   []spec.ProbeID
 	events  []string
@@ -73,7 +73,7 @@ func (b *lockedBuffer) String() string {
 	return b.b.String()
 }
 
-func (b *fixture) Set(row prober.Row) {
+func (b *fixture) Set(row prober.Target) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.rows[row.ID] = row
@@ -216,7 +216,7 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 
 func newFixture(t *testing.T) *fixture {
 	b := &fixture{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true,
-		rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
+		rows: map[spec.ProbeID]prober.Target{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.ProbeUsage{}, log: &lockedBuffer{}}
 	b.cfg = runner.Config{
 		StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full",

@@ -52,7 +52,7 @@ func startNode(t *testing.T, dir string) *node {
 		Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
 		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{
 		Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses,
-		Prober: &fixture{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log,
+		Prober: &fixture{rows: map[spec.ProbeID]prober.Target{}}, Events: n.events, Log: log,
 	})
 	if err != nil {
 		t.Fatal(err)

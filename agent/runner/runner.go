@@ -444,7 +444,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		}
 		pe.rows[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
-		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
+		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started,
 			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred})
 	}
