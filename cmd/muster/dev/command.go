@@ -14,6 +14,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server"
 )
 
+// leaseTTL is shorter than a coordinator's default, so that a demonstration of a failover takes less time.
+const leaseTTL = "5s"
+
 // defaultDir returns the default of --data-dir, or "" if the environment names no home or state directory.
 func defaultDir(env cli.Env) string {
 	if state := env.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
@@ -34,7 +37,8 @@ func Command(env cli.Env) *cobra.Command {
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
 		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.
 The command prints "muster is ready" once all nodes are Ready. Ctrl-C or SIGTERM stops everything, including pods.
-Servers that exit are not restarted, so you can watch a failover with "muster dev kill NODE".`,
+Servers that exit are not restarted, so you can watch a failover with "muster dev kill NODE".
+The node lease and the agent grace period are ` + leaseTTL + ".",
 		Example: `  muster dev --nodes 5 -f web.yaml
   muster dev --data-dir /tmp/cluster --no-context   # a second cluster`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

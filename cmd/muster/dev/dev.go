@@ -250,7 +250,7 @@ func (d *Cluster) clientConfig() string { return filepath.Join(d.cfg.Dir, "clien
 // startCoordinator starts the coordinator, waits until it listens, and returns its addresses.
 func (d *Cluster) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 	dir := d.dir("coordinator")
-	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", "5s", "--agent-grace", "5s"}, d.cfg.CoordinatorFlags...)
+	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", leaseTTL, "--agent-grace", leaseTTL}, d.cfg.CoordinatorFlags...)
 	for _, l := range []struct {
 		flag, what, port string
 		udp              bool

@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/internal/fence"
 )
 
 // coordinatorFlags are the settings of "muster coordinator".
@@ -37,7 +38,7 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 		"host at which agents reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
 	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients and agents; port 0 picks a free port")
 	f.StringVar(&s.name, "name", "", "name of this coordinator among the gossip members (default: coordinator-HOSTNAME)")
-	f.DurationVar(&s.leaseTTL, "lease-ttl", 10*time.Second, "time for which a node's lease is valid after each renewal, 3s to 10m")
+	f.DurationVar(&s.leaseTTL, "lease-ttl", fence.DefaultTTL, "time for which a node's lease is valid after each renewal, 3s to 10m")
 	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second,
 		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
