@@ -1,6 +1,7 @@
 // Package guard implements the guard, a small process on each node that outlives the agent. Other machines query it to
 // distinguish a dead agent from a dead machine. It also owns the fence page, the shared memory through which the agent passes
-// lease deadlines to supervisors.
+// lease deadlines to supervisors. If a pod has no PID namespace, the kernel can't enforce its deadline, so the guard kills its
+// processes. This is the "best-effort" fence.
 //
 // The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small. The agent starts
 // and monitors the guard through [Client] (client.go).
@@ -10,7 +11,8 @@
 //   - locks DATA/guard.lock so that only one guard runs, and records its process in DATA/guard;
 //   - creates the fence page or recovers it from a live supervisor, and serves it on DATA/guard.sock;
 //   - writes one status line (fence.GuardStatus) to each connection on its TCP port;
-//   - reserves a node number N for a loopback node by binding UDP 127.77.N.0:7704, and saves N in DATA/node-number;
+//   - reserves a node number N if pods use loopback addresses (127.77.N.x, as in "muster dev"). It binds UDP 127.77.N.0:7704,
+//     and saves N in DATA/node-number;
 //   - checks pods with a best-effort fence every second, and kills them if their supervisor died or their deadline passed;
 //   - exits on SIGTERM, or 30 seconds after the agent and the last supervisor have exited.
 package guard

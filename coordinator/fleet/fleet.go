@@ -1,6 +1,6 @@
 // Package fleet joins the separate records in the store into whole pods and nodes. A [Pod] combines the user's spec with its
 // binding and its reported status. A [Node] combines the user's settings with the agent's info, the leader's verdict and the
-// lease.
+// lease. Each type of record has its own key prefix in the store, called a family.
 //
 // The package never writes to the store. fleet.go joins single objects, index.go keeps all of them up to date incrementally, and
 // status.go computes the status that users see.

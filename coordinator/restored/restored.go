@@ -3,9 +3,11 @@
 //
 // After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
 // unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
-// binding is confirmed and the containers keep running. All other bindings are rewritten with new, higher epochs. For fast pods
-// this happens when their node connects. Other pods wait until every lease granted by the lost coordinator has expired. See
-// docs/decisions/0029.
+// binding is confirmed and the containers keep running. All other bindings are rewritten with new, higher epochs. For pods of
+// the failover class "fast", this happens when their node connects. Other pods wait until every lease granted by the lost
+// coordinator has expired. See docs/decisions/0029.
+//
+// An epoch numbers one binding of one pod. The [Generation] belongs to the whole cluster, and increases with each restore.
 package restored
 
 import (

@@ -1,5 +1,8 @@
-// Package serving ensures that only one coordinator at a time is active on an external etcd. The fence depends on this, because
+// Package serving is a lock that allows only one active coordinator on an external etcd. The fence depends on this, because
 // it assumes that no other coordinator acknowledges lease renewals. Wait acquires a Claim, and Claim.Run keeps it valid.
+// The API is in package api. Package election starts the leader loop inside the active coordinator.
+//
+// A run is one coordinator, from its start until it stops or loses its claim.
 //
 // A claim consists of two keys that are written in one transaction. The first names the active run and is permanent. The second
 // is attached to an etcd lease and disappears when the run dies. Two rules keep runs from overlapping:

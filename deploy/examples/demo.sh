@@ -167,7 +167,7 @@ run muster get failovers
 run muster logs single --tail 3
 
 say "From the node's death until Running elsewhere"
-printf 'pods of Deployments:      %s (at most %s)\n' "$(seconds "$deployments")" "$(seconds "$deployments_within")"
-printf 'the single-instance pod:  %s (at most %s)\n' "$(seconds "$single")" "$(seconds "$single_within")"
+printf 'pods of Deployments:      %s (the demo allows %s)\n' "$(seconds "$deployments")" "$(seconds "$deployments_within")"
+printf 'the single-instance pod:  %s (the demo allows %s)\n' "$(seconds "$single")" "$(seconds "$single_within")"
 [ "$deployments" -le "$deployments_within" ] || fail "the pods of Deployments took too long"
 [ "$single" -le "$single_within" ] || fail "the single-instance pod took too long"

@@ -1,10 +1,10 @@
 // Package fence implements the lease protocol which guarantees that a fenced pod never runs on two nodes at the same time. A node
 // kills its fenced pods before its lease expires, and the leader moves them only after the lease has expired. docs/failover.md
-// describes the protocol.
+// describes the protocol. A "fenced pod" is any pod of the failover class "fenced", the default for pods without a Deployment.
 //
 // Each participant is a state machine in a file of the same name:
 //
-//   - [Grantor] runs in the coordinator. It admits sessions and acknowledges renewals.
+//   - [Grantor] runs in the coordinator. It acknowledges renewals, and admits one agent (an [Incarnation]) per node name.
 //   - [Sealer] runs in the leader. It revokes ("seals") a lease and waits for it to expire.
 //   - [Holder] runs in the agent. It turns acknowledgements into deadlines for pods.
 //   - [Supervisor] runs in a pod's supervisor. It arms the kill timer for the pod's deadline.

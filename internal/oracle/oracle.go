@@ -1,5 +1,5 @@
-// Package oracle tests muster's pod defaults and validation against the code of Kubernetes. It is a separate module, so that
-// k8s.io/kubernetes is never linked into muster. differences.go lists the intended differences.
+// Package oracle uses Kubernetes as a test oracle: it compares muster's pod defaults and validation with Kubernetes' own code.
+// It is a separate module, so that k8s.io/kubernetes is never linked into muster. differences.go lists the intended differences.
 package oracle
 
 import (
