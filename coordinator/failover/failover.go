@@ -170,7 +170,7 @@ func (t *Tracker) Decide(in Input) Plan {
 		}
 		maps.DeleteFunc(t.nodes, func(name string, _ *node) bool { return !present[name] })
 	}
-	t.applyBreaker(&p, &in, lost)
+	t.decideFreeze(&p, &in, lost)
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		frozen := t.frozenFor[s.Node]

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// applyBreaker is the circuit breaker: it either freezes failover, or copies the lost nodes to p.Evacuate. It protects against
+// decideFreeze is the circuit breaker: it either freezes failover, or copies the lost nodes to p.Evacuate. It protects against
 // faults on the coordinator's side. A real outage of many nodes still fails over, at a limited rate.
 //
 // A mass loss is the loss of more than two nodes, and of more than a third of the Ready nodes, within breakerWindow. Failover freezes:
@@ -18,15 +18,15 @@ import (
 //   - while the coordinator is isolated and pods are on nodes that it cannot reach.
 //
 // Failover stays frozen until enough nodes return, the loss is confirmed, or a user resumes it. Neither time nor a leader change ends it.
-func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
-	ready, up := 0, 0
+func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
+	recentlyReady, readyNow := 0, 0
 	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
 	hasPods, waiting := false, false // whether there are pods on lost nodes, and on unreachable nodes
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
 		if n.verdict == spec.VerdictReady {
-			up++
+			readyNow++
 		}
 		waiting = waiting || s.HasPods && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
 		gone := n.verdict == spec.VerdictLost && !n.inherited || n.inherited && t.frozenFor[s.Node]
@@ -34,15 +34,15 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 		case gone && n.lastReady >= 0 && t.countsAsRecent(s.Node, n, in.Now):
 			recent[s.Node] = true
 			hasPods = hasPods || s.HasPods
-			ready++
+			recentlyReady++
 		case n.lastReady >= 0 && n.lastReady >= in.Now-breakerWindow:
-			ready++
+			recentlyReady++
 		}
 	}
 	if t.frozenFor != nil {
-		ready = max(ready, t.readyAtFreeze)
+		recentlyReady = max(recentlyReady, t.readyAtFreeze)
 	}
-	massLoss := hasPods && len(recent) > 2 && 3*len(recent) > ready
+	massLoss := hasPods && isMassLoss(len(recent), recentlyReady)
 	confirmed := true
 	if massLoss {
 		for i := range in.Nodes {
@@ -52,33 +52,35 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 				p.Check[s.Node] = min(p.Check[s.Node], 1) // keep witnesses free for the unconfirmed losses
 			default:
 				confirmed = false
-				p.Check[s.Node] = max(p.Check[s.Node], min(up, maxWitnesses))
+				p.Check[s.Node] = max(p.Check[s.Node], min(readyNow, maxWitnesses))
 			}
 		}
 	}
 	t.frozen = ""
 	switch {
 	case in.Now < t.resumedUntil:
-	case massLoss && 2*up < ready:
+	case massLoss && 2*readyNow < recentlyReady:
 		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
-			len(recent), ready, up)
+			len(recent), recentlyReady, readyNow)
 	case massLoss && !confirmed:
-		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), ready)
+		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
 	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
 		t.frozen = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
 	}
 	if t.frozen != "" {
-		t.frozenFor, t.readyAtFreeze = recent, ready
+		t.frozenFor, t.readyAtFreeze = recent, recentlyReady
 		p.Frozen = t.frozen
 		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		return
 	}
 	t.frozenFor = nil
-	if massLoss || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also limit the rate if the loss is older than breakerWindow
+	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) { // also limit the rate if the loss is older than breakerWindow
 		p.MovesPerSecond = max(1, in.FreePods/5)
 	}
 	p.Evacuate = lost
 }
+
+func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
 // Resume unfreezes failover at a user's request and turns the circuit breaker off for breakerWindow. Nodes that are lost by then
 // cannot trip it again. Resume reports whether failover was frozen.
