@@ -45,9 +45,9 @@ type Machines interface {
 	// Start waits until all nodes are Ready and returns an admin connection. Stop closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
 	// Kill, Hang and Cut inject a fault into a node, and call first immediately before the fault. Cut requires simulated hosts.
-	Kill(ctx context.Context, node string, first func()) error
-	Hang(ctx context.Context, node string, first func()) error
-	Cut(ctx context.Context, node string, first func()) error
+	Kill(ctx context.Context, node string, onFault func()) error
+	Hang(ctx context.Context, node string, onFault func()) error
+	Cut(ctx context.Context, node string, onFault func()) error
 	// Boot undoes Kill, Wake undoes Hang, Heal undoes Cut.
 	Boot(node string) error
 	Wake(node string) error

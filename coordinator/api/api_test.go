@@ -1165,7 +1165,7 @@ func TestLeaderErrorsKeepReasonAndMessage(t *testing.T) {
 		code codes.Code
 		why  string
 	}{
-		{leader.ErrRisk, codes.FailedPrecondition, "SECOND_INSTANCE_RISK"},
+		{leader.ErrSecondInstanceRisk, codes.FailedPrecondition, "SECOND_INSTANCE_RISK"},
 		{leader.ErrNotBound, codes.FailedPrecondition, "NOT_BOUND"},
 		{store.ErrNotFound, codes.NotFound, "NOT_FOUND"},
 	} {

@@ -27,7 +27,8 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	resp := &musterv1.GetStatusResponse{
 		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID,
 		LeaseTtl: durationpb.New(s.cfg.LeaseTTL), Addresses: s.cfg.Addresses,
-		Nodes: map[string]int32{}, Pods: map[string]int32{}, Probes: map[string]int32{}, ProbeResults: s.deps.Probes.Taken(), Writable: true,
+		Nodes: map[string]int32{}, Pods: map[string]int32{}, Probes: map[string]int32{},
+		ProbeResults: s.deps.Probes.TotalAttempts(), Writable: true,
 	}
 	for _, verdict := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultUnknown} {
 		if n := s.deps.Probes.Count(verdict); n > 0 {

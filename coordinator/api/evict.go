@@ -118,14 +118,14 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	case counted.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
 	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
-		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrRisk)
+		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
 	case p.RunsOnce() && p.Started(): // the eviction makes the pod fail, so it needs no other node
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
-		return false, fmt.Errorf("pod %s %w: %s", p.Key(), leader.ErrNowhere, why)
+		return false, fmt.Errorf("pod %s %w: %s", p.Key(), leader.ErrNoOtherNode, why)
 	}
 	return false, nil
 }

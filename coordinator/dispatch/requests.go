@@ -26,8 +26,8 @@ const (
 // ErrNoSession means that the node's agent is not connected.
 var ErrNoSession = errors.New("no session with the node")
 
-// ErrTooManyAsks means that the limit of concurrent requests to a node is reached.
-var ErrTooManyAsks = fmt.Errorf("more than %d concurrent requests", maxRequests)
+// ErrTooManyRequests means that the limit of concurrent requests to a node is reached.
+var ErrTooManyRequests = fmt.Errorf("more than %d concurrent requests", maxRequests)
 
 // ErrTooManyForwards means that the limit of port-forward connections to a node is reached.
 var ErrTooManyForwards = fmt.Errorf("more than %d open connections to the node's pods", maxForwards)
@@ -122,7 +122,7 @@ func (a *requestTable) add(s *session, input <-chan *agentv1.InteractResponse, f
 	case forward && n >= maxForwards:
 		return nil, 0, ErrTooManyForwards
 	case !forward && n >= maxRequests:
-		return nil, 0, ErrTooManyAsks
+		return nil, 0, ErrTooManyRequests
 	}
 	a.next++
 	q := &request{to: s, parts: make(chan responsePart), done: make(chan struct{}), input: input, forward: forward,

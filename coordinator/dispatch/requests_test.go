@@ -43,7 +43,7 @@ func TestPortForwardsDoNotBlockOtherRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, _, err := a.add(s, nil, false); !errors.Is(err, ErrTooManyAsks) {
+	if _, _, err := a.add(s, nil, false); !errors.Is(err, ErrTooManyRequests) {
 		t.Errorf("request over the limit: %v", err)
 	}
 }

@@ -135,7 +135,7 @@ func (c *choice) txn() store.Txn {
 			{Key: store.Key{Family: store.NodeFacts, Name: c.to}, Revision: c.infoRevision},
 		},
 		Then: []store.Write{{Key: store.BindingKey(name), Value: b}, {Key: store.StopKey(name)}},
-	}, c.with)
+	}, c.extraTxn)
 }
 
 // finishBind handles the result of writing a binding. It returns the move that has started, if any.

@@ -11,13 +11,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ErrNowhere means that a bare pod was not evicted because it fits on no other node.
-var ErrNowhere = errors.New("fits on no other node")
+// ErrNoOtherNode means that a bare pod was not evicted because it fits on no other node.
+var ErrNoOtherNode = errors.New("fits on no other node")
 
 // Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in with become part of
 // the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
-func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, with store.Txn) error {
-	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), with))
+func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) error {
+	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), extraTxn))
 	if err != nil {
 		return fmt.Errorf("evict pod %s: %w", p.Key(), err)
 	}
@@ -29,8 +29,8 @@ func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, with store.Txn) error 
 
 // Errors returned by Move.
 var (
-	// ErrRisk means that the request could start a second instance of the pod, and the user has not accepted that risk.
-	ErrRisk = errors.New("its node is lost and the old instance may still run")
+	// ErrSecondInstanceRisk means that the request could start a second instance of the pod, and the user has not accepted that risk.
+	ErrSecondInstanceRisk = errors.New("its node is lost and the old instance may still run")
 	// ErrNotBound means that the pod cannot move because it has no node.
 	ErrNotBound = errors.New("is not bound to a node")
 	// ErrRunsOnce means that a move would stop the pod without starting it again.
@@ -40,7 +40,7 @@ var (
 )
 
 // Move asks the agent to stop a pod, which is then bound to another node. A pod on a lost node normally moves automatically. If
-// it cannot move safely (see fleet.Pod.StayReason and fleet.Index.WaitReason), Move returns ErrRisk unless acceptRisk is set.
+// it cannot move safely (see fleet.Pod.StayReason and fleet.Index.WaitReason), Move returns ErrSecondInstanceRisk unless acceptRisk is set.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -50,14 +50,14 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	case p.Binding == nil && l.waitReason(p.Pod) == "":
 		return fmt.Errorf("pod %s %w", name, ErrNotBound)
 	case p.Binding == nil && !acceptRisk:
-		return fmt.Errorf("pod %s: %w", name, ErrRisk)
+		return fmt.Errorf("pod %s: %w", name, ErrSecondInstanceRisk)
 	case p.Binding == nil:
 		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	case finished(&p):
 		return fmt.Errorf("pod %s %w", name, ErrFinished)
 	case p.RunsOnce() && fleet.Orphaned(v, &p):
 		if !acceptRisk {
-			return fmt.Errorf("pod %s: %w", name, ErrRisk)
+			return fmt.Errorf("pod %s: %w", name, ErrSecondInstanceRisk)
 		}
 		_, err := l.commit(ctx, failTxn(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
 		return err
@@ -69,7 +69,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 			return nil // failover moves the pod as soon as that is safe
 		}
 		if !acceptRisk {
-			return fmt.Errorf("pod %s: %w", name, ErrRisk)
+			return fmt.Errorf("pod %s: %w", name, ErrSecondInstanceRisk)
 		}
 		if stays {
 			l.mu.Lock()

@@ -68,7 +68,7 @@ func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 					if events := strings.Join(w.events(), "\n"); !strings.Contains(events, "muster move db --accept-risk") {
 						t.Errorf("no event says what to do:\n%s", events)
 					}
-					if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrRisk) {
+					if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrSecondInstanceRisk) {
 						t.Errorf("move without accepting the risk: %v", err)
 					}
 					if err := w.leader.Move(t.Context(), p.Key(), true); err != nil {
@@ -141,7 +141,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 					if trigger == "agent report" { // simulate package dispatch, which deletes the old binding
 						w.put(store.OldBindingKey(db.Key(), first.Epoch), nil)
 					} else {
-						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrRisk) {
+						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrSecondInstanceRisk) {
 							t.Errorf("move without accepting the risk: %v", err)
 						}
 						if err := w.leader.Move(t.Context(), db.Key(), true); err != nil {

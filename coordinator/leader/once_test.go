@@ -32,8 +32,8 @@ func (w *world) wantFailed(was *fleet.Pod, want bool, when string) {
 
 func (w *world) acceptRisk(p *fleet.Pod) {
 	w.t.Helper()
-	if err := w.leader.Move(w.t.Context(), p.Key(), false); !errors.Is(err, ErrRisk) {
-		w.t.Errorf("got %v, want ErrRisk", err)
+	if err := w.leader.Move(w.t.Context(), p.Key(), false); !errors.Is(err, ErrSecondInstanceRisk) {
+		w.t.Errorf("got %v, want ErrSecondInstanceRisk", err)
 	}
 	if err := w.leader.Move(w.t.Context(), p.Key(), true); err != nil {
 		w.t.Error(err)

@@ -15,10 +15,10 @@ func podRef(p *spec.Pod) spec.ObjectRef {
 
 // candidate is a pod that needs a node. The field with contains extra conditions and writes for the transaction that binds it.
 type candidate struct {
-	pod   *fleet.Pod
-	with  store.Txn
-	cause string
-	from  string
+	pod      *fleet.Pod
+	extraTxn store.Txn
+	cause    string
+	from     string
 }
 
 // reconcilePods completes deletions, releases stopped bindings and binds the pods that need a node. It returns when to run again.
@@ -34,16 +34,16 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 			over, ends = append(over, p), append(ends, *txn)
 			continue
 		}
-		with, ok := t.mayLeave(now, p)
+		extraTxn, ok := t.mayLeave(now, p)
 		switch {
 		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
 			over, ends = append(over, p), append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
-			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), with))
+			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case p.RunsOnce() && p.Binding != nil: // it may have started since its last status
 			if !t.restoring {
-				t.failLost(p, with)
+				t.failLost(p, extraTxn)
 			}
 		default:
 			if t.restoring && p.FailoverClass() != spec.Fast {
@@ -53,7 +53,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
-			candidates = append(candidates, candidate{pod: p, with: with, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
+			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
 		}
 	}
 	for i, w := range t.commitAll(ends) {
@@ -65,9 +65,9 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 }
 
 // failLost marks a pod on a lost node as Failed. The transaction includes the conditions returned by mayLeave.
-func (t *termState) failLost(p *fleet.Pod, with store.Txn) {
+func (t *termState) failLost(p *fleet.Pod, extraTxn store.Txn) {
 	cause := "Node " + p.Node() + " was lost"
-	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), with)); t.writeFailed(err, "fail pod "+p.Key().String()) {
+	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), extraTxn)); t.writeFailed(err, "fail pod "+p.Key().String()) {
 		return
 	}
 	t.mu.Lock()
@@ -93,12 +93,12 @@ func mergeTxns(a, b store.Txn) store.Txn {
 //   - A fenced pod waits until the sealed lease has expired. The write fails if the node has reopened the lease since.
 //   - A fast pod leaves immediately. Its old binding stays on record, because its processes may still be running.
 //   - A pod with a StayReason waits until a user accepts the risk.
-func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bool) {
+func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok bool) {
 	if p.Binding == nil {
-		return with, true
+		return extraTxn, true
 	}
 	if t.plan.Evacuate[p.Node()] == "" || finished(p) {
-		return with, false
+		return extraTxn, false
 	}
 	t.mu.Lock()
 	accepted := t.riskAccepted[p.Epoch]
@@ -107,18 +107,18 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, o
 	switch is := p.Binding.Class; {
 	case is == spec.Fenced && (why == "" || accepted || p.Deleting()):
 		revision, ok := t.sealers[p.Node()].Expired(now)
-		with.If = []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}
-		return with, ok
+		extraTxn.If = []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}
+		return extraTxn, ok
 	case accepted:
-		return with, true
+		return extraTxn, true
 	case why == "" || is == spec.Fast && p.Deleting():
-		with.Then = keepOldBinding(p)
-		return with, true
+		extraTxn.Then = keepOldBinding(p)
+		return extraTxn, true
 	}
 	if !p.Deleting() {
 		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "Stays on a lost node: "+why)
 	}
-	return with, false
+	return extraTxn, false
 }
 
 // beginVoluntaryMove starts the move record for a pod that has stopped on request and now needs another node.

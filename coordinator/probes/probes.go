@@ -224,8 +224,8 @@ type Table struct {
 	garbage         int
 	// verdicts counts the probes by verdict.
 	verdicts [3]int
-	// taken counts the attempts recorded by Observe.
-	taken int64
+	// totalAttempts counts the attempts recorded by Observe.
+	totalAttempts int64
 }
 
 // New returns an empty table.
@@ -368,7 +368,7 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 		e.put(e.n, a)
 		e.n++
 		e.received = now
-		t.taken++
+		t.totalAttempts++
 	}
 }
 
@@ -397,11 +397,11 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	}
 }
 
-// Taken returns the total number of attempts that Observe has recorded.
-func (t *Table) Taken() int64 {
+// TotalAttempts returns the total number of attempts that Observe has recorded.
+func (t *Table) TotalAttempts() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.taken
+	return t.totalAttempts
 }
 
 // Count returns the number of probes with the verdict r.

@@ -66,8 +66,8 @@ func TestOnlyTheLastEightAttemptsAreKept(t *testing.T) {
 	if len(got) != RingSize || !got[0].Start.Equal(t0.Add(3*time.Second)) || !got[RingSize-1].Start.Equal(t0.Add(10*time.Second)) {
 		t.Errorf("recent = %v, want attempts 3 to 10", got)
 	}
-	if r := table.List(all)[0]; r.RunLength != 11 || table.Taken() != 11 {
-		t.Errorf("run length = %d, %d taken; want 11 of both", r.RunLength, table.Taken())
+	if r := table.List(all)[0]; r.RunLength != 11 || table.TotalAttempts() != 11 {
+		t.Errorf("run length = %d, %d taken; want 11 of both", r.RunLength, table.TotalAttempts())
 	}
 }
 

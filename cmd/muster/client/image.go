@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// imageNodesAtOnce limits how many nodes work at a time, to protect the registry and the coordinator's network.
-	imageNodesAtOnce = 16
+	// maxConcurrentNodes limits how many nodes work at a time, to protect the registry and the coordinator's network.
+	maxConcurrentNodes = 16
 	// archivePartBytes is the maximum data size of one ImportImages message.
 	archivePartBytes = 32 << 10
 )
@@ -151,7 +151,7 @@ func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 // table format, which may be empty.
 func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images []*musterv1.Image, line string, err error)) {
 	var g errgroup.Group
-	g.SetLimit(imageNodesAtOnce)
+	g.SetLimit(maxConcurrentNodes)
 	turn := make(chan struct{})
 	close(turn)
 	for _, node := range r.nodes {

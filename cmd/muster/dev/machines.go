@@ -126,13 +126,13 @@ func (m *Machines) nodeProcesses(node string) ([]process, error) {
 }
 
 // Kill kills all processes of a node, like a power failure. It calls first just before it sends the first signal.
-func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
+func (m *Machines) Kill(ctx context.Context, node string, onFault func()) error {
 	delete(m.agents, node)
 	n, err := kill(ctx, func() ([]process, error) {
 		found, err := m.nodeProcesses(node)
-		if first != nil && len(found) > 0 {
-			first()
-			first = nil
+		if onFault != nil && len(found) > 0 {
+			onFault()
+			onFault = nil
 		}
 		return found, err
 	})
@@ -143,7 +143,7 @@ func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
 }
 
 // Hang pauses all processes of a node with SIGSTOP. It calls first just before it sends the first signal.
-func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
+func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error {
 	stopped := map[processID]bool{}
 	for ctx.Err() == nil {
 		found, err := m.nodeProcesses(node)
@@ -156,9 +156,9 @@ func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
 			if stopped[id] {
 				continue
 			}
-			if stopped[id] = true; first != nil {
-				first()
-				first = nil
+			if stopped[id] = true; onFault != nil {
+				onFault()
+				onFault = nil
 			}
 			fresh++
 			if err := p.signal(unix.SIGSTOP); err != nil {
@@ -196,11 +196,11 @@ func (m *Machines) Wake(node string) error {
 }
 
 // Cut calls first and then disconnects a node from the network. Its processes keep running. Cut requires Config.Host.
-func (m *Machines) Cut(_ context.Context, node string, first func()) error {
+func (m *Machines) Cut(_ context.Context, node string, onFault func()) error {
 	if m.d.hosts == nil {
 		return fmt.Errorf("%s has no separate network", node)
 	}
-	first()
+	onFault()
 	return m.d.hosts.Cut(node)
 }
 
