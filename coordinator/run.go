@@ -56,8 +56,8 @@ type run struct {
 	id    string // identifies this run in leases and elections
 	start time.Time
 
-	// group runs the components in the context work, which outlives a shutdown request until stop is called.
-	// starting is canceled with work, and also by a shutdown request.
+	// group runs the components with the context named work. That context stays active after a shutdown request, until stop is
+	// called. The context named starting is derived from it, and is also canceled by a shutdown request.
 	group          *errgroup.Group
 	work, starting context.Context
 	stop           context.CancelFunc
@@ -67,7 +67,7 @@ type run struct {
 	codec     wire.Codec
 	db        *etcd.Store
 	claim     *serving.Claim // nil with the embedded etcd
-	store     store.Store    // db, with each write conditional on the claim if there is one
+	store     store.Store    // wraps db so that each write is conditional on the claim, if there is one
 	cache     *store.Cache
 	fleet     *fleet.SharedIndex
 

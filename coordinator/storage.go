@@ -81,7 +81,8 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
 	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
-	r.start = time.Now() // lease waits count from here, when no other coordinator can acknowledge renewals
+	// Restart the clock for lease expiry, because another coordinator could acknowledge renewals until now.
+	r.start = time.Now()
 	return err
 }
 

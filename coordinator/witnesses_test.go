@@ -20,7 +20,7 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 	}
 	members[1].State = membership.Dead
 	asked, same := map[string]int{}, 0
-	for i := 0; i < 300; i += 3 { // all of zone0
+	for i := 0; i < 300; i += 3 { // every third node is in zone0
 		node := fmt.Sprint("n", i)
 		chosen := chooseWitnesses(node, "zone0", 0, members, 15)
 		if len(chosen) != 15 {

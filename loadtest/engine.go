@@ -141,7 +141,7 @@ type engine struct {
 	job     *engineJob
 	pods    *execPods
 	attempt func(context.Context, *probe.Request) probe.Result
-	// begin may be nil.
+	// begin is passed to the prober as its Begin function. It may be nil.
 	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
 	send  func(engineMessage) error
 }
@@ -170,7 +170,8 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Target] {
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
-				// Adopted probes are spread over the period immediately. Probes of new pods would take ten periods to spread.
+				// Mark the probes as adopted, so that the prober spreads them over the period immediately. For new pods, that
+				// would take ten periods.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -199,8 +200,8 @@ func handler(kind string, port int32, i int) spec.Handler {
 	return spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}
 }
 
-// run probes during the warm-up and the measurement window, and sends the samples and the result. If ctx is canceled, it sends a
-// partial result.
+// run executes probes during the warm-up and the measurement window, and sends the samples and the result. If ctx is canceled, it
+// sends a partial result.
 func (e *engine) run(ctx context.Context) error {
 	j := e.job
 	log := slog.New(slog.DiscardHandler)

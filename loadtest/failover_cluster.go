@@ -44,7 +44,7 @@ const (
 type Machines interface {
 	// Start waits until all nodes are Ready and returns an admin connection. Stop closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
-	// Kill, Hang and Cut inject a fault into a node, and call first immediately before the fault. Cut requires simulated hosts.
+	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires simulated hosts.
 	Kill(ctx context.Context, node string, onFault func()) error
 	Hang(ctx context.Context, node string, onFault func()) error
 	Cut(ctx context.Context, node string, onFault func()) error
@@ -226,7 +226,7 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods increases the number of pods in each failover class from first to n.
+// createPods scales each failover class up to n pods. first is the number of pods that already exist.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{

@@ -63,9 +63,12 @@ type RestartResult struct {
 	// until a watcher of all probes had received them.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
 	LastVerdict  float64  `json:"last_verdict_after_ms"`
-	// LateAcks counts agents that got no acknowledgement within the lease TTL. LateVerdicts counts verdicts that took more than
-	// one probe period to reach the watcher, and Missing those that never arrived. Flips counts verdicts that became wrong, or
-	// unknown again. NodeFlips counts node updates with a verdict other than Ready.
+	// These fields count the problems during the recovery:
+	//   - LateAcks: agents that got no acknowledgement within the lease TTL.
+	//   - LateVerdicts: verdicts that took more than one probe period to reach the watcher.
+	//   - Missing: verdicts that never reached the watcher.
+	//   - Flips: verdicts that became wrong, or became unknown again.
+	//   - NodeFlips: node updates with a verdict other than Ready.
 	LateAcks     int `json:"late_acks"`
 	LateVerdicts int `json:"late_verdicts"`
 	Missing      int `json:"missing_verdicts"`

@@ -140,7 +140,7 @@ type IngestRun struct {
 	Duration         float64  `json:"duration_seconds"`
 }
 
-// IngestTest measures what probe results from simulated agents cost a coordinator. It can be run only once.
+// IngestTest measures a coordinator's cost of processing probe results from simulated agents. It can be run only once.
 type IngestTest struct {
 	cfg                        IngestConfig
 	coordinatorCPUs, otherCPUs []int

@@ -149,7 +149,7 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, er
 	return pods, took, err
 }
 
-// waitFor polls missing until it returns an empty string. Other strings are shown as progress.
+// waitFor polls a function until it returns an empty string. Other strings are shown as progress.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
 	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
 	for end := reported.Add(limit); ; {

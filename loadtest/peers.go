@@ -142,7 +142,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy and others return the percentage of the CPU that the prober and other programs used.
+// busy returns the percentage of the CPU that the prober used, and others returns the percentage that other programs used.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 

@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// busyThreshold is the percentage of the prober's CPU that other programs must use for the table to include a warning.
+// The table shows a warning if other programs use at least busyThreshold percent of the prober's CPU.
 const busyThreshold = 5
 
-// The table notes if the counts of prober and target differ by more than countTolerance, or if the rate falls short of the load
-// by more than rateTolerance. Both are fractions.
+// The table gets a note if the prober's and the target's counts differ by more than countTolerance. It also gets one if the
+// achieved rate is more than rateTolerance below the requested rate. Both values are fractions.
 const countTolerance, rateTolerance = 0.02, 0.05
 
 // ratios divides one prober's figure by another's, round by round.

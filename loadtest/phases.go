@@ -181,12 +181,12 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// generateChurn replaces pods and cuts connections once per second until during is canceled, and counts both in out. Requests use
-// ctx, so that the last batch finishes and every deleted pod is replaced.
+// generateChurn replaces pods and cuts connections once per second, and counts both in out. It stops when the context named
+// during is canceled. Requests use ctx instead, so that the last batch finishes and every deleted pod is replaced.
 func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	if f.job.External != nil { // real agents can't reach a simulated node, so they would report it as lost
+	if f.job.External != nil { // real witnesses can't reach a simulated node, so a cut would make it Lost
 		cuts = 0
 	}
 	kept := map[string]bool{} // pods whose verdicts are toggled must not be replaced
@@ -218,7 +218,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut() // a cut would make the nodes without a guard fail too early
+			// Skip the nodes that the test loses later. They have no guard, so a cut would make them Lost now.
+			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut()
 			out.Cuts++
 		}
 	}

@@ -35,9 +35,9 @@ type totals struct {
 	lag, latency *hdrhistogram.Histogram
 }
 
-// recorder accumulates the engine's attempts. An attempt counts if it ends in the measurement window, and a lag counts if the
-// attempt was due in the window. A miss is dated one period after the due time, so even a window shorter than the period can have
-// misses.
+// recorder accumulates the engine's attempts. An attempt counts if it ends in the measurement window, and its lag counts if it
+// was due in the window. A missed attempt counts one period after its due time, so even a window shorter than the period can
+// contain misses.
 type recorder struct {
 	// period is the probe period in ns, or 0 in a closed loop.
 	period  int64
@@ -48,7 +48,7 @@ type recorder struct {
 	// from and to are the start and end of the window. Each is 0 until it is reached.
 	from, to int64
 	window   totals
-	// finished is set by result. Later attempts don't change the window's totals.
+	// finished is true once the result method has run. Later attempts don't change the window's totals.
 	finished bool
 	// recent covers the time since the last sample. The measured process scans it every second, so its histograms have one digit
 	// less and a tenth of the size.
@@ -143,7 +143,7 @@ func (r *recorder) end(at time.Time) {
 	r.to = r.nanos(at)
 }
 
-// result finalizes and returns the window's totals. A probe without any attempt is treated as first due at latest.
+// result finalizes and returns the window's totals. For a probe that never ran, the argument is used as its first due time.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -131,7 +131,7 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
 	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
-		// without lag, a low rate only means that few probes were due
+		// A low rate shows saturation only if attempts were late or missed. Otherwise few probes were due.
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
 	}))
 	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), interrupted

@@ -22,7 +22,8 @@ func (r *Result) Table() [][]string {
 	if r.ClosedLoop {
 		how = fmt.Sprintf("%d %s probes, closed loop, %d in flight", r.Targets, r.Kind, r.InFlight)
 	}
-	if r.Body > 0 && (r.Kind == KindHTTP || r.Kind == KindHTTPS) && r.ConnectionsPerAttempt != nil { // the test started the targets
+	// The response size is known only if the test started the targets, in which case ConnectionsPerAttempt is set.
+	if r.Body > 0 && (r.Kind == KindHTTP || r.Kind == KindHTTPS) && r.ConnectionsPerAttempt != nil {
 		how += fmt.Sprintf(", %d-byte responses", r.Body)
 	}
 	add("test", how, "")

@@ -105,7 +105,6 @@ func (t Target) Listen() (*Listening, error) {
 	return l, nil
 }
 
-// countingListener counts accepted connections.
 type countingListener struct {
 	net.Listener
 	n *atomic.Int64

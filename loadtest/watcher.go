@@ -61,10 +61,9 @@ func (w *watcher) run(ctx context.Context) error {
 	})
 }
 
-// openWatch opens a watch stream of the API.
 type openWatch[M any] func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[M], error)
 
-// follow calls take for each message of a watch until ctx is canceled. It reopens the watch after any error.
+// follow passes each message of a watch to a callback until ctx is canceled. It reopens the watch after any error.
 func follow[M any](ctx context.Context, target clientconfig.Context, open openWatch[M], take func(*M)) error {
 	conn, err := dialEagerly(target)
 	if err != nil {
@@ -168,6 +167,6 @@ func (w *watcher) times() watcherTimes {
 type watcherTimes struct {
 	P50, P99 float64
 	N        int64
-	// Curve has the latency of some percentiles.
+	// Curve has the latency at selected percentiles, for the report's plot.
 	Curve []Point
 }

@@ -135,7 +135,7 @@ func New(cfg Config, deps Deps) *API {
 // Register adds all services of muster.v1 to a gRPC server.
 func (a *API) Register(s grpc.ServiceRegistrar) {
 	for _, k := range kind.All() {
-		switch h := a.handlers(k); k { // three kinds have additional methods
+		switch h := a.handlers(k); k { // these kinds have methods in addition to the standard ones
 		case kind.Pod:
 			s.RegisterService(k.ServiceDesc(h, musterv1.PodService_ServiceDesc), &podService{API: a})
 		case kind.Node:

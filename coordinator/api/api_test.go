@@ -294,7 +294,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || u.GetPod().GetMeta().GetRevision() != m.GetRevision() {
 		t.Errorf("identical update: %v, %v", u, err)
 	}
-	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // includes the status
+	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // this request also includes the status
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
 		t.Errorf("update with the object as read: %v, %v", u, err)
 	}

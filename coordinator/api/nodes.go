@@ -35,7 +35,8 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
-		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member) // the stored state changes only with the verdict
+		// Prefer the live gossip state, because the stored one is updated only when the verdict changes.
+		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member)
 	}
 	if n.Lease != nil {
 		pb.Lease = wire.NodeLeaseToProto(n.Lease)

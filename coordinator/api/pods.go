@@ -104,7 +104,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
-			s.deps.Fleet.Read(func(f *fleet.Index) { // the index may be newer than the view; the watch skips the repeated changes
+			// The index may be newer than the view. That is harmless, because the watch skips changes that it has already sent.
+			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, p := range f.Pods {
 					if match(p) {
 						names = append(names, p.Key())
@@ -117,7 +118,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return affectedPods(v, c)
 			}
-			var names []spec.ObjectName // filters ignore verdicts, so only pods that were already sent are affected
+			// A node's verdict does not change which pods match the filter, so it affects only pods that the client already has.
+			var names []spec.ObjectName
 			for name, p := range known {
 				if p.(*musterv1.Pod).GetNode() == c.Key.Name {
 					names = append(names, name)

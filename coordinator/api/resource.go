@@ -249,7 +249,7 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 // keepIdentity copies the metadata that users can't change from old to m, including the template hash label of an owned pod.
 func keepIdentity(m, old *spec.Meta) {
 	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
-	if m.UID == "" { // the old record can't be read
+	if m.UID == "" { // the old record is unreadable, so the object gets a new identity
 		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
 	}
 	m.DeleteTime, m.DeleteGrace, m.Revision = old.DeleteTime, old.DeleteGrace, 0

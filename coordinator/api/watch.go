@@ -21,7 +21,7 @@ type watcher struct {
 	kind *kind.Kind
 	// families are the store families from which the objects are built.
 	families []store.Family
-	// all returns the names of at least the matching objects, in the order in which they are sent.
+	// all returns the names of the matching objects in sending order. It may also return objects that do not match.
 	all func(*store.View) []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the filter.
 	lookup func(*store.View, spec.ObjectName) kind.Message

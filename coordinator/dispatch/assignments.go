@@ -149,7 +149,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
-				continue // it may have run under another data directory, so this agent must not start it or report its end
+				// The pod may have run under an agent with another data directory. This agent must not start it or report it as finished.
+				continue
 			}
 			pods = append(pods, p)
 		}

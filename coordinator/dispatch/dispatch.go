@@ -91,9 +91,9 @@ type Deps struct {
 	Registry *Registry
 	// Restored withholds unconfirmed bindings after a restore from a snapshot. It may be nil.
 	Restored *restored.Recovery
-	// Restarts limits liveness restarts. It may be nil.
+	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
-	// StandbyImages returns the images that a node should pull ahead; Wake signals a change. It may be nil.
+	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is called when a session sends a binding for the first time. It must not block.
 	Delivered func(uid string, epoch int64)

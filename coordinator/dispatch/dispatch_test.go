@@ -331,7 +331,8 @@ func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	if took := time.Since(begun); took < openSlotTimeout/2 {
 		t.Errorf("session opened after %v, want a wait for the slot timeout of %v", took, openSlotTimeout)
 	}
-	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each slot has its own timer
+	// The other slots are released by separate timers, so wait for them too.
+	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d slots are still in use", len(w.d.opening))
 		}

@@ -27,8 +27,7 @@ const (
 	maxUnauthAge = time.Minute
 
 	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting
-	// agents. The costs estimate the bytes that one connection needs while it waits, during the handshake, and afterwards in
-	// gRPC.
+	// agents. The constants below it estimate the bytes that one connection needs in the queue, in the handshake and in gRPC.
 	maxUnauthBytes = 64 << 20
 	waitingCost    = 10 << 10
 	handshakeCost  = 32 << 10
@@ -44,8 +43,8 @@ const (
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents contains the SNI names of known agents. SNI is sent in plain text, so each connection consumes the name, and only a
-	// handshake with a node certificate adds it again.
+	// agents contains the SNI names of known agents. SNI is sent in plain text and could be replayed, so each connection removes
+	// its name. Only a successful handshake with a node certificate adds the name again.
 	agents *lru.Cache[string, struct{}]
 	// knownSlots is for known agents. unknownSlots is for other peers that claim to be agents, which proceed without a slot after
 	// maxWait.

@@ -143,7 +143,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 			return c
 		}
 
-		// The agent's HTTPS port shows its certificate to every caller.
+		// An attacker can get the certificate from the agent's HTTPS port, but not the private key.
 		public := *node.TLS()
 		var err error
 		if public.PrivateKey, err = identity.NewKey(); err != nil {
@@ -151,7 +151,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		}
 		server.checkDuration(t, "an impostor with the certificate", impostor(agentTLS(node.CA, &public).ServerName), testMaxWait)
 
-		// The name crosses the network in plain text.
+		// An attacker can intercept the SNI name, because it is sent in plain text.
 		server.checkDuration(t, "the first use of an intercepted name", impostor(agent.ServerName), 0)
 		server.checkDuration(t, "the second use", impostor(agent.ServerName), testMaxWait)
 	})

@@ -200,8 +200,9 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*r
 	return nil, errRequestGone
 }
 
-// relay runs take, which reads the response stream, and passes its final error to the requester. It returns early if the request
-// is canceled, because the stream may be idle for a long time. take then exits when the gRPC handler returns.
+// relay runs the callback take, which reads the response stream, and passes its final error to the requester. If the request is
+// canceled, relay does not wait for take, because the stream may be idle for a long time. The callback then exits when the gRPC
+// handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()

@@ -150,7 +150,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
-	if _, err := d.deps.Authority.Caller(ctx); err != nil { // revoked while the session was being opened
+	if _, err := d.deps.Authority.Caller(ctx); err != nil { // the certificate may have been revoked while the session was opening
 		return err
 	}
 	if err := d.storeNodeInfo(ctx, s.node, hello.GetFacts()); err != nil {
@@ -185,7 +185,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// Bindings that are already old cannot appear in this session's assignments, so the agent will not start them again.
+	// Load the node's replaced bindings. They cannot appear in this session's assignments, so the agent will not start them again.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -228,7 +228,8 @@ func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 	}
 }
 
-// receiveWithin reads one message, or returns timeout after d. After an error the gRPC handler must return, which ends the read.
+// receiveWithin reads one message. If none arrives within d, it returns the given timeout error. After any error the gRPC handler
+// must return, which ends the pending read.
 func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, timeout error) (*agentv1.ConnectRequest, error) {
 	var m *agentv1.ConnectRequest
 	var err error

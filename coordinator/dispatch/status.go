@@ -134,7 +134,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	if batch.GetComplete() { // old bindings that the agent has not reported are not running
+	if batch.GetComplete() { // the agent has reported all its pods, so the remaining old bindings are not running
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}

@@ -193,7 +193,7 @@ func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead fu
 	return err
 }
 
-// renewLease keeps the lease alive. It returns nil when ctx is canceled, or the reason why the leadership was lost.
+// renewLease keeps the lease alive. It returns nil when ctx is canceled, and an error if the leadership is lost.
 func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	alive := time.NewTicker(e.cfg.TTL / 3)
 	defer alive.Stop()
@@ -219,7 +219,7 @@ func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	}
 }
 
-// watch watches the leader key. It returns nil when ctx is canceled, or the reason why the leadership was lost.
+// watch watches the leader key. It returns nil when ctx is canceled, and an error if the leadership is lost.
 func (e *Elector) watch(ctx context.Context, t Term) error {
 	for after := t.Revision; ; {
 		w := e.store.Watch(ctx, after)

@@ -25,20 +25,19 @@ import (
 type member struct {
 	labels   map[string]string
 	spec     *spec.PodSpec
-	endpoint backend // without ports
+	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
 }
 
-// backend is a pod's endpoint.
 type backend struct {
 	spec.Endpoint
-	// unreachable marks a pod that is unready only because its node does not answer. lastResort is also set while the fault may be the
-	// coordinator's: such pods get the traffic of a Service that has no ready ones.
+	// unreachable marks a pod that is unready only because its node does not respond. lastResort is also set if the coordinator's
+	// own network may be the cause. A Service without ready pods sends its traffic to such pods.
 	unreachable, lastResort bool
 }
 
-// label is a label in a namespace.
+// label is an index key that consists of a pod label and a namespace.
 type label struct{ namespace, key, value string }
 
 // entry is one Service with its endpoints.
@@ -46,7 +45,7 @@ type entry struct {
 	service *spec.Service      // nil if only an Endpoints object exists
 	manual  *spec.Endpoints    // written by a user; nil if the Service has a selector
 	route   *spec.ServiceRoute // cached for all sessions; nil after a change
-	indexed label              // its key in Table.selecting
+	indexed label              // the key of this entry in Table.selecting
 	members map[string]backend // by the pod's name
 	changed int64              // latest revision of any input
 }

@@ -59,7 +59,7 @@ func (w *Writer) Run(ctx context.Context) error {
 		case e := <-w.in:
 			batch[key(&e)] = e
 		}
-		for len(batch) < store.MaxOps && len(w.in) > 0 { // Run is the only receiver
+		for len(batch) < store.MaxOps && len(w.in) > 0 { // receiving cannot block, because Run is the only receiver
 			e := <-w.in
 			batch[key(&e)] = e
 		}

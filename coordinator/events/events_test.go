@@ -35,7 +35,7 @@ func (c *countingStore) Grant(ctx context.Context, ttl time.Duration) (store.Lea
 	return c.Store.Grant(ctx, ttl)
 }
 
-// bubble runs f with a writer in fake time; run starts it.
+// bubble calls f with a Writer in a synctest bubble. f starts the Writer by calling run.
 func bubble(t *testing.T, f func(w *Writer, s *countingStore, run func())) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &countingStore{Store: memory.New()}
@@ -110,7 +110,7 @@ func TestAnEventLivesOneToTwoHoursWithoutAnythingBeingKeptAlive(t *testing.T) {
 		if s.grants != 2 {
 			t.Errorf("%d leases after an hour", s.grants)
 		}
-		time.Sleep(58*time.Minute + 30*time.Second) // 1 h 59.5 min after the first, 1 h 0.5 min after "later"
+		time.Sleep(58*time.Minute + 30*time.Second) // the event "first" is now 119.5 min old, and "later" 60.5 min
 		for _, name := range []string{"first", "later", "next"} {
 			if _, ok := stored(t, s, name); !ok {
 				t.Errorf("%s is gone too early", name)

@@ -34,7 +34,7 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the delay of the leader loop above which the delay is no longer counted against the nodes.
+	// MaxLoopLag is the normal limit for the delay of the leader loop. A longer delay does not count as silence of the nodes.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
@@ -73,8 +73,8 @@ type Input struct {
 
 	// connected counts the nodes that have a session. observeFleet sets this field and the following ones.
 	connected int
-	// machines counts the nodes on other machines, except those lost long ago. reachable counts those among them that are on
-	// time, or whose machine responded that the agent is not running.
+	// machines counts the nodes on other machines, except those that were lost long ago. Such a node also counts as reachable if
+	// it renews on time, or if its machine responds that the agent is not running.
 	machines, reachable int
 	// isolatedAt and lastReconnect are copied from the Tracker.
 	isolatedAt    time.Duration
@@ -115,7 +115,8 @@ type Tracker struct {
 	// frozenFor contains the nodes whose loss froze failover. readyAtFreeze is the number of Ready nodes before that loss.
 	frozenFor     map[string]bool
 	readyAtFreeze int
-	resumedUntil  time.Duration // the circuit breaker is off until then, and ignores losses from before
+	// resumedUntil is set by Resume. The circuit breaker is off until this time, and ignores all earlier losses.
+	resumedUntil time.Duration
 }
 
 // Timing returns when a node was last seen, when it stopped being Ready, and when it got its current verdict. ok is false if the

@@ -332,7 +332,7 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes, back int
 		every       time.Duration
-		unreachable time.Duration // after the restart, 0 for never
+		unreachable time.Duration // time from the restart until the node is Unreachable, or 0 for never
 	}{
 		"all reconnect one by one":                 {7, 7, 4 * sec, 0},
 		"all but one reconnect":                    {11, 10, 800 * ms, 8*sec + reconnectWait},
@@ -563,7 +563,7 @@ func TestPodsStayNotReadyUntilTheirNodeIsReady(t *testing.T) {
 func TestCircuitBreaker(t *testing.T) {
 	for _, c := range []struct {
 		nodes, domains, lost int
-		confirmed            bool // by all remaining nodes instead of just one
+		confirmed            bool // all remaining nodes confirm the loss, instead of just one
 		frozen               bool
 		paced                bool
 	}{
@@ -836,7 +836,7 @@ func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
 		name         string
-		silent, mute int // numbers of witnesses that confirm the loss, and that never respond
+		silent, mute int // silent witnesses confirm the loss, and mute ones never respond
 		thaws        bool
 	}{
 		{"a rack is cut off with the coordinator", 20, 0, false},
@@ -964,7 +964,7 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 			}
 			for i := range f.nodes {
 				if s := &f.nodes[i]; s.OnTime(f.now) {
-					s.HasPods = !s.HasPods // must not matter for a node that is on time
+					s.HasPods = !s.HasPods // HasPods must not affect a node that renews on time
 				}
 			}
 			again := f.tick(0)
@@ -985,7 +985,7 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 		f := newFleet(n, rapid.IntRange(1, 3).Draw(t, "domains"))
 		f.runFor(time.Duration(rapid.IntRange(0, 20).Draw(t, "calm")) * 100 * ms)
 		name := f.nodes[rapid.IntRange(0, n-1).Draw(t, "which")].Node
-		f.silent[name] = true // its connection is not reset
+		f.silent[name] = true // the node stops renewing, but its connection stays open
 		f.runFor(MaxRenewalAge + 100*ms)
 		if f.plan.Check[name] == 0 {
 			t.Fatal("the node is not checked")

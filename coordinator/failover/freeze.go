@@ -97,8 +97,8 @@ func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// confirmed reports whether a loss is corroborated now, or was earlier and no witness has reached the node since. The result is
-// remembered because the set of witnesses changes over time.
+// confirmed is like corroborated, but remembers a positive result until a witness reaches the node. This is needed because the
+// set of witnesses changes over time.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })

@@ -18,9 +18,11 @@ type Move struct {
 	Epoch    int64
 	// Wall is the wall-clock time at which the old node was last seen.
 	Wall time.Time
-	// These are the boundaries of the phases on the leader's clock, or zero if not reached yet. In order: the old node was last
-	// seen, stopped being Ready, and was declared lost. The old instance was certainly dead. The new binding was written, and was
-	// sent to the agent. The containers were running, and the pod was ready.
+	// These fields are the boundaries of the phases on the leader's clock. Each is zero until it is reached.
+	//   - LastSeen, Suspected, Judged: the old node was last seen, stopped being Ready, and was declared lost.
+	//   - Fenced: the old instance was certainly dead.
+	//   - Bound, Delivered: the new binding was written, and was sent to the agent.
+	//   - Running, Ready: the containers were running, and the pod was ready.
 	LastSeen, Suspected, Judged, Fenced, Bound, Delivered, Running, Ready time.Duration
 }
 

@@ -30,7 +30,7 @@ type path struct {
 	dead            bool // the node has failed permanently
 	// breaks is when the coordinator notices that the session is broken. back is when the agent reconnects.
 	breaks, back time.Duration
-	missed       time.Duration // since when the node has been silent while most others are reachable
+	missed       time.Duration // when the node became silent although most others were reachable
 	// gossip is when the node's gossip state changes next.
 	gossip time.Duration
 	// tested is when the running check completes, and found is its result.
@@ -274,7 +274,7 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes int
-		local int                                 // number of leading nodes that run on the coordinator's machine
+		local int                                 // number of nodes, starting with the first, on the coordinator's machine
 		setup map[string]func(f *fleet, n string) // how each missing node fails
 		leave int
 		why   string // expected reason for the freeze

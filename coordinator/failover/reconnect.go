@@ -28,7 +28,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 	}
 	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
-	if t.isolated || in.LoopLag > MaxRenewalAge { // a suspended coordinator could not receive renewals either
+	if t.isolated || in.LoopLag > MaxRenewalAge { // a long pause of the coordinator also blocks renewals
 		t.isolatedAt = in.Now
 	}
 	if reconnected && quiet {
@@ -74,7 +74,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	return n
 }
 
-// awaitReconnect gives a node the same time to reconnect as after a leader change. An Unreachable node counts as Ready until then.
+// awaitReconnect gives a node as much time to reconnect as after a leader change. An Unreachable node counts as Ready during that time.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
@@ -92,7 +92,8 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting reports whether the fleet is still reconnecting: the wait began, or a node reconnected, less than pause ago.
+// othersReconnecting reports whether the fleet is still reconnecting. That is true for the duration pause after the wait began,
+// and after each reconnect of a node.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

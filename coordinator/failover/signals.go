@@ -9,7 +9,7 @@ import (
 // GuardResult is the result of contacting a node's guard process.
 type GuardResult uint8
 
-// The results of contacting a guard. The order matters to answered.
+// The results of contacting a guard. GuardResult.answered depends on their order.
 const (
 	// GuardUnknown means that the guard has not been contacted yet.
 	GuardUnknown GuardResult = iota

@@ -31,11 +31,11 @@ type node struct {
 	since   time.Duration
 	// wall is the wall-clock time at which the verdict last changed.
 	wall     time.Time
-	lastSeen time.Duration // moved forward by the leader's own lag
+	lastSeen time.Duration // adjusted so that delays of the leader loop do not count as silence
 	cause    string
 	notReady bool
 	member   string
-	// inherited is true while the verdict is carried over from the previous leader or from before an outage. It never moves pods.
+	// inherited is true while the verdict comes from the previous leader or from before an outage. Such a verdict never moves pods.
 	inherited bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than the agent grace.
 	graceExpired bool

@@ -44,7 +44,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		list = list[:1] // all pods are new, so the Pods family alone names them all
+		list = list[:1] // all pods are new, so the Pods family is enough to find their names
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)

@@ -118,7 +118,7 @@ type choice struct {
 }
 
 // txn returns the transaction that writes the new binding. It requires that the pod, its old binding and the new node's info are
-// unchanged, so it fails if that node was deleted. For a fenced pod, c.with adds the condition on the sealed lease.
+// unchanged, so it fails if that node was deleted. For a fenced pod, c.extraTxn adds the condition on the sealed lease.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}

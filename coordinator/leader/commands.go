@@ -14,8 +14,8 @@ import (
 // ErrNoOtherNode means that a bare pod was not evicted because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in with become part of
-// the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
+// Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in extraTxn become part
+// of the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
 func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) error {
 	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), extraTxn))
 	if err != nil {

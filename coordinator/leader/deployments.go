@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deploymentMemo lets the leader skip a Deployment until its inputs change, one of its pods changes, or the time due is reached.
+// deploymentMemo lets the leader skip an unchanged Deployment. It is valid until the inputs or the pods change, or until the
+// deadline in due.
 type deploymentMemo struct {
 	seen deploymentInputs
 	due  time.Duration
@@ -30,7 +31,8 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
-	revisions := map[string]int64{} // sum per Deployment, which changes whenever its history does
+	// revisions sums the store revisions of each Deployment's history records, to detect changes.
+	revisions := map[string]int64{}
 	for rec := range v.All(store.DeployRevisions) {
 		r := rec.Value.(*spec.DeploymentRevision)
 		history[r.Deployment] = append(history[r.Deployment], r)
@@ -98,7 +100,8 @@ func (t *termState) reconcileDeployment(
 	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool {
 		return restored.Unreported(p) && !onLostNode(v, p)
 	}) {
-		out = workload.Decision{Status: out.Status} // only update the status: unreported pods may be healthy
+		// Update only the status. Pods that have not reported since the restore may be healthy.
+		out = workload.Decision{Status: out.Status}
 	}
 	due := now + resyncInterval
 	if !out.Recheck.IsZero() {

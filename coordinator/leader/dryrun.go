@@ -29,7 +29,7 @@ func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 	return nodes
 }
 
-// fits reports whether the pod fit on some node in a recent snapshot of the fleet. A false result is not conclusive.
+// fits reports whether a recent snapshot of the fleet has a node for the pod. A false result is not conclusive.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {

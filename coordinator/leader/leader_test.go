@@ -45,7 +45,7 @@ type world struct {
 	// guardAsked counts the checks by guard address.
 	guardAsked map[string]int
 	moved      []*spec.Failover
-	ended      []string // pod, outcome, last phase
+	ended      []string // the pod, outcome and last phase of each finished move
 	recorded   []string
 }
 
@@ -66,7 +66,6 @@ func (w *world) Record(_ spec.ObjectRef, _, reason, message string) {
 	w.recorded = append(w.recorded, reason+": "+message)
 }
 
-// events returns the recorded events.
 func (w *world) events() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -86,7 +85,6 @@ func (w *world) Moved(m *failover.Move, now time.Duration, outcome string) {
 	w.ended = append(w.ended, fmt.Sprint(m.Pod.Name, " ", outcome, " ", spans[len(spans)-1].Phase))
 }
 
-// totalChecks returns the total number of node checks.
 func (w *world) totalChecks() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -32,7 +32,7 @@ type nodeCheck struct {
 	last      time.Duration
 	guard     failover.GuardResult
 	witnesses map[string]failover.Witness
-	// responded is described at failover.Signals.Responded.
+	// responded is the number of witnesses that responded in the last completed check, or -1 before the first.
 	responded int
 }
 
@@ -65,7 +65,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
 		if activity.Seen {
-			s.LastSeen = t.cfg.Now() - activity.Ago // Ago is relative to the call of Activity, which is later than now
+			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because Ago was measured after the variable now was set
 		}
 		if !s.OnTime(now) { // skip healthy nodes: scanning all their pods would dominate the pass
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
@@ -178,7 +178,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	node := *n
 	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}}
 	frozen := t.plan.Frozen != ""
-	if frozen { // many nodes need many witnesses now, so skip the witnesses with a valid report
+	// While failover is frozen, many nodes need many witnesses. Skip the witnesses whose reports are still valid.
+	if frozen {
 		q.Round = int(now / failover.AnswerTTL)
 		for member, w := range check.witnesses {
 			q.Answered[member] = w.Reusable(now)

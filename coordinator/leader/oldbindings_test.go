@@ -38,7 +38,7 @@ func (w *world) completeSeal(node string) {
 func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 	for _, c := range []struct {
 		was, is spec.FailoverClass
-		leaves  string // the step after which the pod moves
+		leaves  string // the test step after which the pod moves
 	}{
 		{spec.Fast, spec.Fast, "none"},
 		{spec.Fast, spec.Fenced, "accept-risk"},

@@ -13,7 +13,7 @@ func podRef(p *spec.Pod) spec.ObjectRef {
 	return spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
 }
 
-// candidate is a pod that needs a node. The field with contains extra conditions and writes for the transaction that binds it.
+// candidate is a pod that needs a node. Its extraTxn is merged into the transaction that binds the pod.
 type candidate struct {
 	pod      *fleet.Pod
 	extraTxn store.Txn
@@ -41,7 +41,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 		case !ok:
 		case p.Deleting():
 			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
-		case p.RunsOnce() && p.Binding != nil: // it may have started since its last status
+		case p.RunsOnce() && p.Binding != nil: // never bind it again, because it may have started since its last report
 			if !t.restoring {
 				t.failLost(p, extraTxn)
 			}
@@ -82,7 +82,6 @@ func onLostNode(v *store.View, p *fleet.Pod) bool {
 	return n.Verdict() == spec.VerdictLost
 }
 
-// mergeTxns returns a transaction with the conditions and writes of both a and b.
 func mergeTxns(a, b store.Txn) store.Txn {
 	return store.Txn{If: append(a.If, b.If...), Then: append(a.Then, b.Then...)}
 }

@@ -42,7 +42,7 @@ func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 		return ""
 	case node.CannotStart != "" && neverStarted(p):
 		return "can't start pods"
-	case p.Spec.RestartPolicy != spec.RestartAlways && !neverStarted(p): // its other containers must not run twice
+	case p.Spec.RestartPolicy != spec.RestartAlways && !neverStarted(p): // a move would rerun the containers that have started
 		return ""
 	}
 	for _, c := range slices.Concat(h.Status.InitContainers, h.Status.Containers) {

@@ -91,7 +91,8 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-wait.C:
 		case <-changed:
 			due = l.cfg.Now() + pause
-		case <-l.wake: // a user request or a check result: skip minPause, but still use at most half of a CPU
+		// After a user request or a check result, skip minPause. The loop still uses at most half of a CPU.
+		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
 		wait.Stop()

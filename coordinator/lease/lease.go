@@ -84,7 +84,7 @@ type slot struct {
 	lastSeen        time.Duration
 	seen            bool
 	restartDeadline time.Duration
-	lower           *pendingWrite // queued for lowerAll
+	lower           *pendingWrite // the write that ends a shutdown extension, queued for lowerAll
 }
 
 // pendingWrite restores the normal TTL after a shutdown extension. It replaces the record at revision.

@@ -353,7 +353,7 @@ func TestQueuedLoweringDoesNotUndoExtension(t *testing.T) {
 		b.extend(1)
 		b.restart()
 		b.open(hello(2))
-		// Queue a lower TTL without waking the writer, so that the extension is written first.
+		// Queue the write that lowers the TTL, but do not wake the writer. The shutdown extension is then written first.
 		s := b.slot("n1")
 		s.mu.Lock()
 		rec, ok := s.grantor.LowerTTL(0)

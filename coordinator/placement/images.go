@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	// pullPenalty is the cost of an image pull, in pods. A node without a pod's images ranks as if it already ran this many more
-	// such pods.
+	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
+	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// If at most maxPreranked nodes store a pod's images, a search ranks all of them up front. If more do, the search soon finds
-	// one anyway.
+	// If at most maxPreranked nodes have a pod's images, a search ranks all of those nodes first. With more such nodes, the
+	// normal search order finds one quickly.
 	maxPreranked = 256
 )
 
@@ -101,7 +101,7 @@ type imagePenalty struct {
 	load int64
 }
 
-// missingOn reports whether the penalty, which may be nil, applies to a node.
+// missingOn reports whether a node lacks an image and therefore gets the penalty. The receiver may be nil.
 func (p *imagePenalty) missingOn(node int32) bool { return p != nil && !contains(p.holders, node) }
 
 func (p *imagePenalty) adjustScore(w score) score {

@@ -105,11 +105,11 @@ type interPodRules struct {
 	soft          []*spread
 	preferred     []preferredTerm
 	weightedTerms []*term // the matchingTerms that have weights
-	// contributions and counted are the terms and the counters to update when one of these pods is placed.
+	// Placing one of these pods updates the terms in contributions and the counters in counted.
 	contributions []contribution
 	counted       []*counter
 	podSet        *podSet
-	// terms and counters record how many of the scheduler's terms and counters syncInterPodRules has processed.
+	// terms and counters are positions in the scheduler's lists. syncInterPodRules has processed all entries before them.
 	terms, counters int
 }
 
@@ -390,7 +390,7 @@ func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	}
 }
 
-// filterInterPod returns the inter-pod rule that rejects a node, or fits. Call updateSpreadMinima first.
+// filterInterPod returns the inter-pod rule that rejects a node, or the constant fits. Call updateSpreadMinima first.
 func (s *interPodRules) filterInterPod(node int32) reason {
 	for _, c := range s.antiAffinity {
 		if d := c.topology.domains[node]; d != none && c.pods[d] > 0 {

@@ -78,7 +78,7 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejection, or fits.
+// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejection, or the constant fits.
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:

@@ -28,7 +28,7 @@ type scheduler struct {
 }
 
 // ranking is a snapshot of the schedulable nodes, best first and ignoring owners. New searches share it as their starting point.
-// The field at is the number of pods that had been placed at the time of the snapshot.
+// The field "at" is the number of pods that were placed before the snapshot.
 type ranking struct {
 	ranks []rank
 	at    int
@@ -149,8 +149,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns why a pod does not fit on a node, or fits. Unless the search scans, every reason except excluded stays true for
-// the rest of the round.
+// filter returns the reason why a node rejects a pod, or the constant fits. A rejection stays valid for the rest of the round,
+// unless it comes from Pod.ExcludeNode or the search scans.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -185,7 +185,7 @@ func (f *scheduler) place(p *Pod) Result {
 
 // findInIndex returns the best node from the search's priority queue, or none.
 func (f *scheduler) findInIndex(s *search, p *Pod) int {
-	var left []rank // excluded for this pod only, so they return to the queue
+	var left []rank // nodes that only this pod excludes, which return to the queue afterwards
 	best := none
 	for best == none {
 		r, ok := s.pop()

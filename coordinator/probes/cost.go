@@ -37,8 +37,8 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
-// costOf computes a cost from attempts, oldest first. quiet is the time since the last one arrived. A probe is idle if quiet
-// exceeds twice its period, or twice its longest attempt if that is more, plus idleSlack.
+// costOf computes a cost from attempts, which are sorted oldest first. quiet is the time since the last attempt arrived. The
+// probe counts as idle if quiet exceeds 2 × max(period, longest attempt) + idleSlack.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured, total := 0, time.Duration(0)

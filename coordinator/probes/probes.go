@@ -19,7 +19,7 @@ import (
 const (
 	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
-	// minGarbage is the number of removed pods below which compacting the sorted list is not worthwhile.
+	// minGarbage is the minimum number of removed pods that makes compacting the sorted list worthwhile.
 	minGarbage = 1000
 )
 
@@ -107,7 +107,7 @@ type entry struct {
 	errored            string
 }
 
-// noEpoch matches no handle.
+// noEpoch is the epoch of a removed probe. It invalidates all handles of that probe.
 const noEpoch = -1
 
 func (e *entry) id() spec.ProbeID {
@@ -125,7 +125,7 @@ func (e *entry) row() Row {
 	}
 }
 
-// sample is a compact attempt without strings. Durations are in µs. cpu and lag are stored plus one, so that 0 can mean unknown.
+// sample is a compact form of an attempt, without strings. Durations are in µs. cpu and lag are offset by 1, so that 0 means unknown.
 type sample struct {
 	start              int64 // ns since 1970
 	duration, cpu, lag uint32
@@ -219,7 +219,8 @@ type Table struct {
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
-	// order contains the sorted pods, and unsorted those added since the last sort. garbage counts the removed pods in both lists.
+	// order contains the sorted pods. unsorted contains the pods added since the last sort. garbage counts the removed pods in
+	// both lists.
 	order, unsorted []*pod
 	garbage         int
 	// verdicts counts the probes by verdict.
@@ -325,7 +326,7 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep removes each pod for which stays returns false, unless it was declared for a later epoch.
+// Keep removes the pods for which the callback returns false. Pods that were declared after the given epoch are always kept.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

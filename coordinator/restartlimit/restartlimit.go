@@ -192,7 +192,7 @@ func (g *Limiter) set(now time.Duration, p *pod, allowed bool) {
 	}
 }
 
-func byName(*pod, *pod) int { return 0 } // ordered breaks ties by key
+func byName(*pod, *pod) int { return 0 } // the ordered method breaks ties by key
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
@@ -328,7 +328,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		turn := make(map[*pod]int, len(free)) // number of permits on the same node that come before this pod's
+		turn := make(map[*pod]int, len(free)) // position of each pod among the permits of its node
 		for _, p := range free {
 			turn[p] = onNode[p.Node]
 			onNode[p.Node]++

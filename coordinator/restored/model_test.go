@@ -73,7 +73,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		for range rapid.IntRange(0, 10).Draw(t, "before") {
 			h.step(t)
 		}
-		node, epoch := h.node, h.epoch // the snapshot
+		node, epoch := h.node, h.epoch // the binding at the time of the snapshot
 		for range rapid.IntRange(0, 25).Draw(t, "after") {
 			h.step(t)
 		}

@@ -219,7 +219,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		fenced := pod.Clone() // the class was edited, so the pod may have moved as fenced after the snapshot
+		// The user has changed the class to fenced, so the pod may have moved under that class after the snapshot.
+		fenced := pod.Clone()
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {

@@ -108,7 +108,8 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision of a claim that is proved to have expired. freeAt is when its run has certainly stopped serving.
+	// ended is the revision of an earlier claim that has provably expired. freeAt is when the owner of that claim has certainly
+	// stopped serving.
 	ended  int64
 	freeAt time.Duration
 }

@@ -229,7 +229,8 @@ func TestWritesOfARunThatHasBeenReplacedAreRefused(t *testing.T) {
 		if err := put(first, "x"); err != nil {
 			t.Errorf("a write of the run that serves: %v", err)
 		}
-		second, err := Wait(ctx, config("b", "home-a", began), s, log) // the first has not noticed yet
+		// The second coordinator takes over before the first one notices.
+		second, err := Wait(ctx, config("b", "home-a", began), s, log)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -273,7 +274,7 @@ func TestNoWaitAfterReleaseOrRestartOnSameDirectory(t *testing.T) {
 		if _, err := Wait(ctx, config("a", "home-a", began), s, log); err != nil {
 			t.Fatal(err)
 		}
-		again, err := Wait(ctx, config("a2", "home-a", began), s, log) // after kill -9
+		again, err := Wait(ctx, config("a2", "home-a", began), s, log) // restart after SIGKILL
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -145,7 +145,7 @@ func (w *Writer) Add(r Record) error {
 	return w.frame(w.buf)
 }
 
-// check validates a record's key, its order after the key last, and its revisions.
+// check validates a record's key and revisions. The key must sort after last, which is the key of the previous record.
 func check(r *Record, last string, revision int64) error {
 	switch {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:
@@ -199,8 +199,8 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// Read verifies the checksum of a file and then streams its records to each, which may be nil. A record is valid only during the
-// call. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
+// Read verifies the checksum of a file and then passes each record to the callback, which may be nil. A record is valid only
+// during that call. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -38,7 +38,8 @@ var hashSeed = maphash.MakeSeed()
 // unchanged data, so one change costs about 6 µs and 4 KiB, with 10,000 records as well as with 150,000.
 type View struct {
 	revision int64
-	// generation numbers the views. While a view is built, pages and families of its generation are unshared and may be modified.
+	// generation is the view's sequence number. Pages and families with the same number belong only to this view, so they may be
+	// modified while it is being built.
 	generation uint64
 	families   map[Family]*family
 }

@@ -104,7 +104,7 @@ func content(v *store.View) map[string]string {
 	return out
 }
 
-// follow applies the buffered changes of a subscription to have.
+// follow applies the buffered changes of a subscription to a map.
 func follow(t tester, ctx context.Context, sub *store.Subscription, have map[string]string) {
 	ctx, cancel := context.WithCancel(ctx)
 	time.AfterFunc(time.Second, cancel)

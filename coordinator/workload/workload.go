@@ -205,7 +205,7 @@ func (r *rollout) rollingUpdate() {
 			r.delete(p)
 		}
 	}
-	// There can be more than maxPods only after scaling down during a rollout. The excess pods are then unavailable ones.
+	// The pod count exceeds maxPods only if the Deployment was scaled down during a rollout. Delete unavailable pods to meet the limit.
 	r.shrink(maxPods, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
 	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
 		r.createPod(r.hash, &r.Spec.Template)

@@ -109,7 +109,7 @@ func TestContainersGetKubernetesEnvironmentWithAndWithoutAnImage(t *testing.T) {
 		await("describe pod message", "  no disk\n")
 		await("why message", "(exit code 7): no disk")
 
-		await("get pod typo", "CrashLoopBackOff") // after the second attempt
+		await("get pod typo", "CrashLoopBackOff") // this state follows the second failed start
 		await("get pod typo"+status+".lastState.terminated.exitCode}", "128")
 		for _, command := range []string{"describe pod typo", "why typo", "logs typo"} {
 			out := await(command, "executable file not found in $PATH")

@@ -62,7 +62,7 @@ spec:
 		return len(c.find(func(argv []string) bool { return len(argv) == 2 && argv[0] == "sleep" && argv[1] == mark }))
 	}
 	c.Eventually(10*time.Second, "both sleeps run", func() bool { return sleeps() == 2 })
-	cancel() // SIGKILL
+	cancel() // kills the client with SIGKILL
 	_ = cmd.Wait()
 	c.Eventually(10*time.Second, "both sleeps have ended", func() bool { return sleeps() == 0 })
 

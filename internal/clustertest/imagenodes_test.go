@@ -50,7 +50,7 @@ func TestImagePodsOfALostNodeRunElsewhereWithoutTheRegistry(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
-	readOnly := []imagetest.File{{Name: "ro/", Mode: 0o555}, {Name: "ro/f"}} // tests that a non-root agent can delete it
+	readOnly := []imagetest.File{{Name: "ro/", Mode: 0o555}, {Name: "ro/f"}} // a non-root agent must be able to delete these
 	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever, readOnly...))
 	c := Start(t, 4, WithImages())
 	c.Apply(fmt.Sprintf(`apiVersion: v1
@@ -90,7 +90,7 @@ func TestImageCommandManagesTheImagesOfNodes(t *testing.T) {
 	registry := imagetest.NewRegistry(t)
 	pulled := registry.Push(t, "pulled:1", imagetest.BusyBox(t, sleepForever))
 	const imported = "registry.example.com/imported:1"
-	noise := make([]byte, 4<<20) // more than all flow control windows together
+	noise := make([]byte, 4<<20) // larger than all flow control windows combined
 	rand.Read(noise)
 	large := imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)})
 	archive := string(imagetest.Archive(t, imported, large))

@@ -13,7 +13,7 @@ func TestPodsWithRestartPolicyNeverRunOnce(t *testing.T) {
 	c := Start(t, 3)
 	w := c.NewWriters("runs")
 	wantRuns := func(n int) bool {
-		text, _ := os.ReadFile(w.path) // missing before the first run
+		text, _ := os.ReadFile(w.path) // the file does not exist before the first run
 		return strings.Count(string(text), "ran") == n
 	}
 	start := func(name string, runs int) (node string) {

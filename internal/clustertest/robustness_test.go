@@ -377,7 +377,7 @@ func TestDevRestartsAfterSIGKILL(t *testing.T) {
 	c.Dir = dir
 	t.Cleanup(c.stop)
 	for range 2 {
-		_ = os.Remove(filepath.Join(dir, "dev.log")) // missing in the first round
+		_ = os.Remove(filepath.Join(dir, "dev.log")) // the file does not exist in the first round
 		p := c.start("dev", "dev", "--nodes", "2", "--data-dir", dir, "--no-context", "--ports", "free")
 		c.Eventually(20*time.Second, "dev is ready", func() bool {
 			if p.exited() {

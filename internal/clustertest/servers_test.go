@@ -23,9 +23,11 @@ type realServer struct {
 	port        int
 	// volume is the source of a volume at dataPath, in YAML. Both are empty for a pod without one.
 	volume, dataPath string
-	// request is a bash command in the container. It prints answer, and the server then logs a line that contains logged.
+	// request is a bash command to run in the container. answer is its expected output, and logged is the expected text in the
+	// server's log.
 	request, answer, logged string
-	// write stores data that must survive a restart, and read prints it as "kept". They are empty for a server without data.
+	// write and read are commands. write stores data that must survive a restart, and read must then print "kept". Both are empty
+	// for a server without data.
 	write, read string
 	// exitCode and stopLog show that the server has handled its stop signal.
 	exitCode int

@@ -22,7 +22,8 @@ func (c *Cluster) fetchFrom(host, address string) (string, error) {
 		DisableKeepAlives: true,
 		DialContext: func(context.Context, string, string) (conn net.Conn, err error) {
 			err = c.net.Do(host, func() (err error) {
-				conn, err = net.DialTimeout("tcp4", address, 900*time.Millisecond) // less than a second: a lost SYN is a failure
+				// Time out before the SYN is retransmitted after 1 s, so that a lost SYN counts as a failure.
+				conn, err = net.DialTimeout("tcp4", address, 900*time.Millisecond)
 				return err
 			})
 			return conn, err
@@ -188,7 +189,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	limit, count := 3*time.Second, 1 // looser under parallel load; soak runs check the 2 s target
+	limit, count := 3*time.Second, 1 // allow for load from parallel tests; only soak runs check the 2 s target
 	if rounds(t) > 2 {
 		limit, count = 2*time.Second, rounds(t)
 	}

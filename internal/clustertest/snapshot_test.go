@@ -109,7 +109,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
 
 	if rounds(t) < 20 {
-		return // the rest takes more than two minutes
+		return // the rest takes more than two minutes, so only soak runs include it
 	}
 	// The pod that moved after the snapshot restarts with a higher epoch once all old leases have expired.
 	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })

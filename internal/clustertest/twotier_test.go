@@ -35,7 +35,7 @@ func sample(t *testing.T) string {
 	}
 	path := filepath.Join(dir, "sample")
 	build := exec.CommandContext(t.Context(), "go", "build", "-o", path, "github.com/musterhq/muster/deploy/examples/sample")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // its image has no C library
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // the sample's image has no C library
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the sample: %v\n%s", err, out)
 	}

@@ -52,7 +52,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
-		last = st.Restarts // a waiting container has no instance after the terminated one
+		last = st.Restarts // the container is waiting, so the terminated instance is its latest
 	}
 	if st.Last.Terminated != nil {
 		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// notableLag is the start delay from which an attempt is shown as late. A twentieth of the probe's timeout also counts as late.
+// An attempt is shown as late if its start was delayed by at least notableLag, or by 5% of the probe's timeout.
 const notableLag = 20 * time.Millisecond
 
 func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {

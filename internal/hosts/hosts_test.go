@@ -35,7 +35,6 @@ func newNetwork(t testing.TB, names ...string) *network {
 	return &network{hoststest.New(t, names...), t}
 }
 
-// check fails the test if err is not nil.
 func (n *network) check(err error, format string, args ...any) {
 	n.t.Helper()
 	if err != nil {
@@ -87,7 +86,6 @@ func (n *network) echo(name string) string {
 	return l.Addr().String()
 }
 
-// dial connects from a host.
 func (n *network) dial(from, addr string, timeout time.Duration) (c net.Conn, err error) {
 	err = n.Do(from, func() (err error) {
 		c, err = net.DialTimeout("tcp4", addr, timeout)
@@ -119,7 +117,7 @@ func (n *network) reaches(from, addr string) bool {
 }
 
 func roundTrip(c net.Conn, timeout time.Duration) bool {
-	_ = c.SetDeadline(time.Now().Add(timeout)) // sockets support deadlines
+	_ = c.SetDeadline(time.Now().Add(timeout)) // cannot fail on an open socket
 	fmt.Fprintln(c, "who am I")
 	line, err := bufio.NewReader(c).ReadString('\n')
 	return err == nil && strings.TrimSpace(line) == c.LocalAddr().String()
@@ -240,10 +238,10 @@ func (n *network) datagrams(from, to string, count int) int {
 		within := time.Second
 		if i < count-1 {
 			if within = 10 * time.Millisecond; i%100 < 99 {
-				continue // the socket buffer has room for 100 packets
+				continue // read only after every 100 packets, which fit in the socket buffer
 			}
 		}
-		_ = in.SetReadDeadline(time.Now().Add(within)) // sockets support deadlines
+		_ = in.SetReadDeadline(time.Now().Add(within)) // cannot fail on an open socket
 		for got <= i {
 			if _, _, err := in.ReadFrom(make([]byte, 1)); err != nil {
 				break
@@ -263,7 +261,7 @@ func TestDropLosesConfiguredShare(t *testing.T) {
 	for _, way := range [][2]string{{"a", "b"}, {"b", "c"}} {
 		got := n.datagrams(way[0], way[1], 1000)
 		t.Logf("%d of 1000 datagrams came from %s to %s", got, way[0], way[1])
-		if got < 600 || got > 800 { // seven standard deviations
+		if got < 600 || got > 800 { // the bounds are seven standard deviations from the mean
 			t.Errorf("%d of 1000 datagrams came from %s to %s, want about 700", got, way[0], way[1])
 		}
 	}
@@ -374,7 +372,7 @@ func TestKilledHostIsSilentAndCanReboot(t *testing.T) {
 	if err := <-wait; err == nil || victim.ProcessState.ExitCode() != -1 {
 		t.Errorf("its process ended with %v", err)
 	}
-	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // sockets support deadlines
+	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // cannot fail on an open socket
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("read from the killed host: %v", err)
 	}
@@ -536,7 +534,7 @@ func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	if err := victim.Start(); err != nil {
 		t.Fatal(err)
 	}
-	left := map[int]int{} // pid to pidfd
+	left := map[int]int{} // the pidfd of each PID
 	for in := bufio.NewScanner(out); in.Scan() && in.Text() != "ready"; {
 		text, ok := strings.CutPrefix(in.Text(), "pid ")
 		if !ok {

@@ -18,7 +18,7 @@ type column[M Message] struct {
 	cell func(M) string
 }
 
-// The values of column.wide.
+// Readable names for the two values of column.wide.
 const always, wide = false, true
 
 func nameColumn[M Message]() column[M] {

@@ -36,7 +36,7 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	},
 })
 
-// withoutUnreadable returns annotations without the one that describes the stored record.
+// withoutUnreadable returns a copy of annotations without spec.AnnotationUnreadable.
 func withoutUnreadable(annotations map[string]string) map[string]string {
 	annotations = maps.Clone(annotations)
 	delete(annotations, spec.AnnotationUnreadable)

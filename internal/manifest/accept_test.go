@@ -17,7 +17,7 @@ var kubernetesDefaults = map[string]string{
 	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
 	"seLinuxChangePolicy": `"MountOption"`, "resizePolicy": `[{"resourceName":"cpu","restartPolicy":"NotRequired"}]`,
 	"ipFamilyPolicy": `"SingleStack"`, "ipFamilies": `["IPv4"]`,
-	"appArmorProfile": `{"type":"Unconfined"}`, // on a node without AppArmor
+	"appArmorProfile": `{"type":"Unconfined"}`, // the default on a node without AppArmor
 }
 
 // withoutDefault lists the unsupported fields that have no acceptable value. Volume sources are not listed.

@@ -23,7 +23,8 @@ func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
 	m.seconds("minReadySeconds", &s.MinReady)
 	m.Field("revisionHistoryLimit", &s.RevisionHistoryLimit)
 	m.Field("paused", &s.Paused)
-	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 { // defaulting would replace the zero
+	// Reject an explicit zero here, because defaulting would replace it before validation.
+	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 {
 		m.fail("progressDeadlineSeconds", spec.Invalid, 0, "must be greater than minReadySeconds")
 	}
 }

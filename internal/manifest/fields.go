@@ -145,8 +145,8 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether the path found is a source of a volume and the path missed is the hostPath of the same volume.
-// Validation demands a hostPath if the volume's real source was rejected, and that second error would be misleading.
+// isVolumeSource reports whether two error paths refer to the same volume: found to an unsupported source, and missed to its
+// hostPath. Validation demands a hostPath after the real source was rejected, and that second error would be misleading.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

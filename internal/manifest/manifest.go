@@ -172,7 +172,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		if fields, ok := items[i].(map[string]any); ok && len(raw.Raw) > MaxDocument {
 			d.add("", spec.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
-			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both in the items of a typed list
+			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both fields in lists such as PodList
 				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
 			}
 			d.decode(raw.Raw, fields)

@@ -460,7 +460,7 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
 		old.Spec.Volumes, pod.Spec.Volumes = withValidFileKinds(old.Spec.Volumes), withValidFileKinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
-		if len(found) == 0 { // a few fields may be set once
+		if len(found) == 0 { // some fields may be set but not cleared, so try the reverse update
 			found = spec.ValidatePodUpdate(&pod, &old)
 		}
 		if len(found) != 1 || PodForm.fields()[keys.ReplaceAllString(found[0].Path, "")] == 0 {

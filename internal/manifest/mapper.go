@@ -177,7 +177,6 @@ func nonEmpty(object JSON) JSON {
 	return object
 }
 
-// each converts every item of a slice.
 func each[T any](items []T, convert func(*T) JSON) (out []JSON) {
 	for i := range items {
 		out = append(out, convert(&items[i]))

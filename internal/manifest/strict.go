@@ -30,7 +30,8 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 		d.add("", spec.Invalid, nil, err.Error())
 		return false
 	}
-	if *d.counts == before { // otherwise checkType has already reported these errors more clearly
+	// Report the decoder's errors only if checkType found none, because its messages are clearer.
+	if *d.counts == before {
 		for _, err := range strict {
 			d.add("", spec.Invalid, nil, err.Error())
 		}

@@ -84,7 +84,7 @@ func resolveMapping(n *yamlv3.Node) (map[any]any, error) {
 		}
 	}
 	for _, m := range merged {
-		fields, _ := m.(map[any]any) // checkYAML has refused anything else
+		fields, _ := m.(map[any]any) // checkYAML allows only mappings to be merged
 		for name, value := range fields {
 			if _, set := out[name]; !set {
 				out[name] = value

@@ -79,7 +79,7 @@ const (
 
 // nameConflict tracks another process that uses this member's name.
 type nameConflict struct {
-	// The conflict was first seen at since, last seen at last, and last logged at logged.
+	// These fields record when the conflict was first seen, last seen and last logged.
 	since, last, logged time.Time
 }
 

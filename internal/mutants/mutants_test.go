@@ -17,7 +17,7 @@ import (
 type mutant struct {
 	// rule is the rule of docs/probes.md that the fault violates, or "fence".
 	rule string
-	// The text original must occur exactly once in file. The fault substitutes replacement for it.
+	// The fault replaces the text original with replacement. original must occur exactly once in file.
 	file, original, replacement string
 }
 

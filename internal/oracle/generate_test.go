@@ -30,7 +30,7 @@ var numbers = func() (all [1000]int) {
 	return all
 }()
 
-// pick returns one of the right values or, at the rate t.flaws, one of the odd ones.
+// pick usually returns one of the valid values in right. In t.flaws of 1,000 calls, it returns one of the possibly invalid values in odd.
 func pick[V any](t draw, right, odd []V) V {
 	if len(odd) > 0 && t.upTo(1000) < t.flaws {
 		return rapid.SampledFrom(odd).Draw(t.T, "")

@@ -99,7 +99,6 @@ func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 	return pod, sortedUnique(all), nil
 }
 
-// sortedUnique sorts errors and removes duplicates.
 func sortedUnique(all []FieldError) []FieldError {
 	slices.SortFunc(all, func(a, b FieldError) int { return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Kind, b.Kind)) })
 	return slices.CompactFunc(all, FieldError.same)
@@ -107,5 +106,4 @@ func sortedUnique(all []FieldError) []FieldError {
 
 var indices = regexp.MustCompile(`\[[0-9]+\]`)
 
-// withoutIndexes removes the list indexes from a path.
 func withoutIndexes(path string) string { return indices.ReplaceAllString(path, "") }

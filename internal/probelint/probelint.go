@@ -46,8 +46,8 @@ type Measured struct {
 	LimitShare float64
 }
 
-// Pod checks all probes of a pod spec, whose field path is at. For a running pod, measured returns the observations of a probe.
-// It may be nil.
+// Pod checks all probes of a pod spec. The parameter "at" is the field path of the spec. The optional callback measured returns
+// the observations of a probe in a running pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -90,7 +90,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // one second is the minimum for both
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // 1 s is Kubernetes' minimum for both
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")

@@ -290,7 +290,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if checkSubdomain(name) == "" { // Kubernetes accepts any name here
+		if checkSubdomain(name) == "" { // skip invalid names, which Kubernetes allows in this field
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}

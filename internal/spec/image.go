@@ -85,8 +85,8 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults empties the fields that spell out their default. Objects from versions without these fields then stay equal to their
-// manifests, and keep their template hashes.
+// clearDefaults clears the fields that are explicitly set to their default. Objects stored before these fields existed then still
+// match their manifests, and keep their template hashes.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""

@@ -31,11 +31,11 @@ type NodeInfo struct {
 	Isolation string
 	// Images is ImagesRun, ImagesIgnore or ImagesRefuse.
 	Images string
-	// NoImages is the reason why the node can't run images, with the remedy; empty if it can, or if a setting turns them off.
+	// NoImages explains why the node can't run images and how to fix that. It is empty if images work or are disabled by a setting.
 	NoImages string
 	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
-	// NoSpaceFor are the full references of images whose pull recently failed on a full disk; at most MaxNoSpaceFor.
+	// NoSpaceFor lists up to MaxNoSpaceFor images, by full reference, whose pull recently failed on a full disk.
 	NoSpaceFor []string
 	// PrivilegedPods allows pods to mount any host path and to use the privileges that PodSpec.Privilege detects.
 	PrivilegedPods bool

@@ -203,8 +203,8 @@ type SpreadConstraint struct {
 	WhenUnsatisfiable WhenUnsatisfiable
 	// Selector selects the pods to count, within the pod's namespace. Nil matches no pods.
 	Selector *Selector
-	// With fewer than MinDomains domains, the skew is measured against zero pods. It is at least 1, defaults to 1 and needs
-	// DoNotSchedule.
+	// MinDomains is the expected number of domains. If there are fewer, the emptiest domain counts as having no pods. The minimum
+	// and default is 1. It requires DoNotSchedule.
 	MinDomains *int32
 	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity, and defaults to Honor.
 	// NodeTaintsPolicy applies to nodes with taints that the pod does not tolerate, and defaults to Ignore.

@@ -54,9 +54,10 @@ type PodSpec struct {
 	Affinity                  Affinity           `json:",omitzero"`
 	Tolerations               []Toleration       `json:",omitempty"`
 	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
-	// ImagePullSecrets name Secrets of the pod's namespace with registry credentials; at most 64.
+	// ImagePullSecrets lists up to 64 Secrets with registry credentials. They must be in the pod's namespace.
 	ImagePullSecrets []string `json:",omitempty"`
-	// DisableServiceLinks is enableServiceLinks: false. It omits the variables that describe the namespace's Services.
+	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
+	// Kubernetes' enableServiceLinks.
 	DisableServiceLinks bool `json:",omitzero"`
 }
 
@@ -84,7 +85,8 @@ type ContainerSecurity struct {
 	AddCapabilities, DropCapabilities []string
 	// ReadOnlyRootFilesystem makes all paths read-only except volumes, /tmp and the pod's directory.
 	ReadOnlyRootFilesystem bool
-	// AllowPrivilegeEscalation defaults to true. False sets no_new_privs, which nodes that forbid privileged pods always set.
+	// AllowPrivilegeEscalation defaults to true. If it is false, the container runs with no_new_privs. Nodes that forbid
+	// privileged pods always set no_new_privs.
 	AllowPrivilegeEscalation *bool
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. It defaults to the pod's setting.
 	Seccomp string
@@ -264,7 +266,7 @@ func (s *PodSpec) AllContainers() []*Container {
 	return all
 }
 
-// eachContainer calls f with every container and its field path. at is the field path of s.
+// eachContainer calls f with every container and its field path. The parameter "at" is the field path of s.
 func (s *PodSpec) eachContainer(at string, f func(path string, c *Container)) {
 	for i := range s.InitContainers {
 		f(fmt.Sprintf("%s.initContainers[%d]", at, i), &s.InitContainers[i])

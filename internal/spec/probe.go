@@ -116,7 +116,7 @@ type GRPCAction struct {
 	Port int32
 	// Service is the name of the service to check. Empty means the whole server.
 	Service string
-	// Mode is TLS for TLS without certificate verification. The default, Plaintext, is stored as the empty string.
+	// Mode is Plaintext or TLS. With TLS, certificates are not verified. The default, Plaintext, is stored as the empty string.
 	Mode string
 }
 

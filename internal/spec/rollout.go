@@ -74,7 +74,7 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of resolves v to a non-negative number. A percentage of total is rounded up if up is set, and otherwise down.
+// Of resolves v to a non-negative number. A percentage refers to total, and the last argument selects rounding up instead of down.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)

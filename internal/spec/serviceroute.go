@@ -14,7 +14,8 @@ type ServiceUpdate struct {
 	Full bool
 	// CIDR contains every cluster IP. It is invalid if the coordinator allocates none.
 	CIDR netip.Prefix
-	// Services contains new and changed Services, and nil for deleted ones. An address or a node port may move from one to another.
+	// Services maps each new or changed Service to its route, and each deleted Service to nil. One update may move an address or
+	// a node port between Services.
 	Services map[ObjectName]*ServiceRoute
 }
 
@@ -42,7 +43,8 @@ type RoutePort struct {
 	Name, Protocol string
 	// Port is the port of the cluster IP. NodePort is the port of every node's address, or 0.
 	Port, NodePort int32
-	// DirectPort is the port for clients that dial pods directly. To forward traffic use Endpoint.TargetPort: pods may differ.
+	// DirectPort is the port for clients that connect to pods directly. Proxies must use Endpoint.TargetPort instead, because the
+	// port may differ between pods.
 	DirectPort int32
 }
 

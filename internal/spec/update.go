@@ -67,7 +67,7 @@ var kubernetesNames = map[string]string{
 // that manifest must still apply. They take effect at the next start of a container.
 var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
-// pathOf appends the Kubernetes name of a field of t to the path at.
+// pathOf appends the Kubernetes name of a field of t to a field path.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, renamed := kubernetesNames[t.Name()+"."+field]
 	switch {

@@ -105,7 +105,7 @@ const (
 	minTimeout      = time.Millisecond
 )
 
-// checker collects field errors. Each method validates one part of an object, whose Kubernetes field path is the parameter at.
+// checker collects field errors. Each method validates one part of an object. The parameter "at" is that part's Kubernetes field path.
 type checker struct {
 	opts Options
 	errs []FieldError

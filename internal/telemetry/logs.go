@@ -46,7 +46,7 @@ type levelFilter struct {
 }
 
 func (f levelFilter) Enabled(ctx context.Context, p sdklog.EnabledParameters) bool {
-	const severityInfo = 9 // slog's levels have the same spacing, but its Info is 0
+	const severityInfo = 9 // OpenTelemetry severities are slog levels plus 9
 	return f.local.Enabled(ctx, slog.Level(p.Severity-severityInfo))
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deterministic makes equal values equal bytes.
+// deterministic encodes equal values as equal bytes.
 var deterministic = proto.MarshalOptions{Deterministic: true}
 
 // Record describes how the values of one store family are encoded.
@@ -114,7 +114,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	return nil, fmt.Errorf("unknown family %q", family)
 }
 
-// Equal reports whether a and b have the same stored form. It is false for the declared kinds: compare their messages instead.
+// Equal reports whether a and b have the same stored form. It always returns false for the kinds in internal/kind, so compare
+// their messages instead.
 func Equal(a, b any) bool {
 	x, errA := Codec{}.Encode(a)
 	y, errB := Codec{}.Encode(b)

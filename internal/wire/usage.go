@@ -44,7 +44,7 @@ type HandleUsage struct {
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's usage. age is the time since the measurement. It sends containers, in columns, instead of
+// UsageBatchToProto encodes a node's usage in columns. age is the time since the measurement. The containers argument replaces
 // u.Containers.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)

@@ -173,7 +173,7 @@ type object struct {
 	source          string
 	namespace, name string
 	value           kind.Message
-	// serverFields are the manifest's values for server-set fields. lenient is true with --ignore-unsupported.
+	// serverFields has the values that the manifest gives for server-set fields, such as metadata.uid.
 	serverFields []manifest.ServerField
 	lenient      bool
 }

@@ -318,7 +318,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for cuts := 2; cuts > 0; <-tick.C {
-		f.setPod(webPod("unrelated", "n1", true)) // wakes the watch, so that the fake breaks it
+		f.setPod(webPod("unrelated", "n1", true)) // the fake breaks a watch only when there is a change
 		f.mu.Lock()
 		cuts = f.cut
 		f.mu.Unlock()

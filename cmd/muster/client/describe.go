@@ -176,7 +176,6 @@ func (d *description) table(name string, header []string, rows [][]string) {
 	}
 }
 
-// head writes a section heading.
 func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
 }

@@ -118,7 +118,7 @@ func (d *drain) cordon(ctx context.Context) error {
 
 // remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
 type remaining struct {
-	// leaving pods are being evicted, refused pods wait for a disruption budget, and stuck pods need action from the user.
+	// Pods in leaving are being evicted. Pods in refused wait for a disruption budget. Pods in stuck need action from the user.
 	leaving, refused, stuck map[string]string
 }
 

@@ -67,7 +67,7 @@ type imageRun struct {
 	images  musterv1.ImageServiceClient
 	printer *printer
 	nodes   []string
-	// results are printed at the end, unless the format is a table. failed is true if an error has been printed.
+	// results collects the output for formats other than a table, which are printed at the end.
 	results []nodeImage
 	failed  bool
 }
@@ -147,8 +147,8 @@ func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 	return nil
 }
 
-// onNodes runs call for all nodes concurrently, and handles the results in the order of the nodes. call also returns a line for the
-// table format, which may be empty.
+// onNodes runs call for all nodes concurrently, and handles the results in node order. The line that call returns is printed only
+// in the table format, and may be empty.
 func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images []*musterv1.Image, line string, err error)) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentNodes)
@@ -177,7 +177,7 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 			return nil
 		})
 	}
-	_ = g.Wait() // the errors are printed
+	_ = g.Wait() // the goroutines print their own errors
 }
 
 func (r *imageRun) finish() (err error) {
@@ -258,7 +258,7 @@ func (r *imageRun) remove(ctx context.Context, names []string) error {
 
 func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 	in := r.env.Stdin
-	var regular *os.File // can be read once for each node
+	var regular *os.File // set for a regular file, which can be reread for each node
 	if args[0] != "-" {
 		f, err := os.Open(args[0])
 		if err != nil {

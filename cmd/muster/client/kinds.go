@@ -75,7 +75,6 @@ type objectType struct {
 	watchFunc func(context.Context, *client, query, int64) (func() (change, error), error)
 }
 
-// kinds has all supported types.
 var kinds = append(each(kind.All(), func(k *kind.Kind) *objectType {
 	return &objectType{
 		title: k.Name, singular: k.Singular(), plural: k.Plural(), short: k.ShortNames, namespaced: k.Namespaced, columns: k.Columns, declared: k,
@@ -117,7 +116,7 @@ func (k *objectType) item(object kind.Message) item {
 
 func (k *objectType) request(q query) kind.Request {
 	req := kind.Request{Namespace: q.namespace, Name: q.name, LabelSelector: q.selector}
-	if k == eventKind { // its filter names the involved object
+	if k == eventKind { // events are filtered by the object that they are about
 		if req.Name = q.involved.name; q.involved.kind != nil {
 			req.InvolvedKind = q.involved.kind.title
 		}

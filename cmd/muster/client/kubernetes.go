@@ -72,7 +72,7 @@ func terminatedValue(pb *musterv1.ContainerTerminated) any {
 	return manifest.EncodeTerminated(status.Containers[0].State.Terminated)
 }
 
-// each returns the result of calling of on each element of in, or nil if in is empty.
+// each applies a function to every element of in and returns the results. It returns nil if in is empty.
 func each[T, U any](in []T, of func(T) U) []U {
 	var out []U
 	for _, x := range in {

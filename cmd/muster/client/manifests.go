@@ -169,7 +169,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		case f.Kind == "Namespace" && f.Name != "":
 			continue // namespaces are implicit and cannot be deleted
 		case f.Kind == "List" && !f.Failed():
-			continue // only carries a warning; the List's items are separate entries
+			continue // the entry for a List only carries a warning, and its items have separate entries
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
 			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// formats lists the output formats of "get". Those with "=…" take a template or, if their name ends in "file", its file name.
+// formats lists the output formats of "get". A format with "=…" takes an argument: a template, or a template's file name if the
+// format ends in "file".
 var formats = []string{
 	"table", "wide", "json", "yaml", "kyaml", "name", "jsonpath=…", "jsonpath-file=…", "jsonpath-as-json=…",
 	"go-template=…", "go-template-file=…", "template=…", "templatefile=…", "custom-columns=…", "custom-columns-file=…",
@@ -141,7 +142,8 @@ func (p *printer) value(v any) error {
 	case "jsonpath", "jsonpath-as-json":
 		return p.path.Print(p.out, text, p.format == "jsonpath-as-json")
 	case "go-template", "template":
-		var b bytes.Buffer // after an error it contains the whole object, which may be a Secret
+		// Buffer the output. After an error, the printer writes the whole object, which may be a Secret.
+		var b bytes.Buffer
 		if err = p.template.PrintObj(object, &b); err == nil {
 			_, err = b.WriteTo(p.out)
 		}

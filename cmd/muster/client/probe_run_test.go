@@ -38,7 +38,6 @@ func probedServers(t *testing.T) (httpPort, grpcPort int) {
 	return web.Listener.Addr().(*net.TCPAddr).Port, l.Addr().(*net.TCPAddr).Port
 }
 
-// file writes a manifest and returns its name.
 func file(t *testing.T, text string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "m.yaml")

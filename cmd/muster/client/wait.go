@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// week replaces a negative --timeout, as in kubectl.
+// week is the time to wait if --timeout is negative, as in kubectl.
 const week = 7 * 24 * time.Hour
 
 func waitCommand(o *options) *cobra.Command {
@@ -59,12 +59,12 @@ type waitSpec struct {
 	forWhat string
 	// once is true with --timeout=0, which checks without waiting.
 	once bool
-	// gone and created are true for --for=delete and --for=create. met evaluates all other conditions.
+	// gone is set by --for=delete, and created by --for=create. For any other --for, met evaluates the condition.
 	gone, created bool
 	met           condition
 }
 
-// parse fills in w from forWhat.
+// parse sets the fields of w from the value of --for.
 func (w *waitSpec) parse() error {
 	what, rest, _ := strings.Cut(w.forWhat, "=")
 	switch what {
@@ -248,7 +248,7 @@ func (o *options) waitGroups(
 	return groups, order, nil
 }
 
-// run watches until no object is pending. It returns nil after a timeout, which problems reports.
+// run watches until no object is pending. It also returns nil after a timeout, and the problems method then lists the pending objects.
 func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
 	if g.over() {
 		return nil
@@ -269,7 +269,6 @@ func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *ordere
 
 func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 
-// handle processes one watch event.
 func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
 	uid, selected := g.pending[t]
@@ -365,7 +364,6 @@ type orderedOutput struct {
 	lines map[objectRef]string
 }
 
-// add appends an object to the order.
 func (l *orderedOutput) add(t objectRef) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

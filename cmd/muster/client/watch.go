@@ -160,7 +160,8 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 		if isCode(err, codes.DeadlineExceeded) { // the server saw the deadline first
 			return context.DeadlineExceeded
 		}
-		if open > maxBackoff { // the watch was healthy but idle; a rejected watch fails immediately
+		// A watch that stayed open this long was working, even if it was idle. A rejected watch fails immediately.
+		if open > maxBackoff {
 			lastContact, pause = time.Now(), minBackoff
 		}
 		if !retryable(err) || time.Since(lastContact) > reconnectTimeout || !synced {

@@ -133,7 +133,7 @@ func (d *Cluster) Run(ctx context.Context) error {
 	return errors.Join(runErr, d.stop(force))
 }
 
-// signals returns two contexts. The first signal cancels ctx, and the second cancels force.
+// signals returns two contexts. The first OS signal cancels ctx, and a second signal cancels force.
 func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
 	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
@@ -327,7 +327,7 @@ func (d *Cluster) startAgent(name, join, token string) error {
 func (d *Cluster) start(name string, env []string, args ...string) (*child, error) {
 	cmd := exec.Command(d.cfg.Program, args...)
 	cmd.Env = append(os.Environ(), env...)
-	// A separate process group keeps Ctrl-C from the children, so that stop can terminate them in order.
+	// The children get a separate process group, so that Ctrl-C does not reach them and stop can terminate them in order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	log := d.stderr.named(name, len(d.children), d.cfg.Color)
 	cmd.Stdout, cmd.Stderr = log, log

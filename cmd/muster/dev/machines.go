@@ -125,7 +125,7 @@ func (m *Machines) nodeProcesses(node string) ([]process, error) {
 	return findProcesses(singleDir(dir), dir)
 }
 
-// Kill kills all processes of a node, like a power failure. It calls first just before it sends the first signal.
+// Kill kills all processes of a node, like a power failure. It calls onFault just before it sends the first signal.
 func (m *Machines) Kill(ctx context.Context, node string, onFault func()) error {
 	delete(m.agents, node)
 	n, err := kill(ctx, func() ([]process, error) {
@@ -142,7 +142,7 @@ func (m *Machines) Kill(ctx context.Context, node string, onFault func()) error 
 	return err
 }
 
-// Hang pauses all processes of a node with SIGSTOP. It calls first just before it sends the first signal.
+// Hang pauses all processes of a node with SIGSTOP. It calls onFault just before it sends the first signal.
 func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error {
 	stopped := map[processID]bool{}
 	for ctx.Err() == nil {
@@ -195,7 +195,7 @@ func (m *Machines) Wake(node string) error {
 	return nil
 }
 
-// Cut calls first and then disconnects a node from the network. Its processes keep running. Cut requires Config.Host.
+// Cut calls onFault and then disconnects a node from the network. Its processes keep running. Cut requires Config.Host.
 func (m *Machines) Cut(_ context.Context, node string, onFault func()) error {
 	if m.d.hosts == nil {
 		return fmt.Errorf("%s has no separate network", node)

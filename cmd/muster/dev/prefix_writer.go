@@ -57,7 +57,7 @@ func (p *prefixWriter) emit() {
 	p.pending = p.pending[:0]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	_, _ = p.out.Write(line) // see Write
+	_, _ = p.out.Write(line) // a closed log output must not stop the cluster
 }
 
 // flush writes the last line if it did not end in a newline.

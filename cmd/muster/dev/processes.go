@@ -26,8 +26,8 @@ type process struct {
 	argv  []string
 }
 
-// role is the function of a process on a node. Processes are killed in this order, so that none can react to the death of a
-// process that it monitors.
+// role classifies the processes of a node. They are killed in the order of their roles, so that no process can react to the death
+// of one that it monitors.
 type role int
 
 const (
@@ -98,7 +98,7 @@ func subdirsOf(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone if that names none of the servers in c.
+// role classifies the process by its command line. It returns roleNone if the command line refers to no server in c.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -229,7 +229,7 @@ func (p process) signal(s unix.Signal) error {
 
 const killTimeout = 10 * time.Second
 
-// kill sends SIGKILL to the processes that find returns until it returns none. The result is the number of killed processes.
+// kill repeatedly calls find and sends SIGKILL to the results, until no process is left. It returns the number of killed processes.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()

@@ -44,7 +44,7 @@ With several runs, figures are medians. Ctrl-C prints the completed runs and exi
 	return cmd
 }
 
-// runningHelp is the part of the help of "loadtest ingest" and "loadtest fleet" about --config and --context.
+// runningHelp explains --config and --context in the help of "loadtest ingest" and "loadtest fleet".
 const runningHelp = `
 
 With --config or --context, the test measures a running coordinator and needs the admin role. CPU time and memory

@@ -34,7 +34,7 @@ func Command(env cli.Env) *cobra.Command {
 	return c
 }
 
-// bar returns a progress bar for done out of steps.
+// bar returns a progress bar that shows the fraction done/steps.
 func bar(done float64, steps int) string {
 	const width = 20
 	n := int(width * min(done/float64(steps), 1))

@@ -62,7 +62,6 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 	return cmd
 }
 
-// targetAddress parses --address.
 func targetAddress(text string) (netip.AddrPort, error) {
 	if text == "" {
 		return netip.AddrPort{}, nil

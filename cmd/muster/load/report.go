@@ -40,7 +40,7 @@ func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(co
 	if r == nil {
 		return nil, err
 	}
-	if o.report != "" { // before printing, because a closed stdout terminates the process
+	if o.report != "" { // write the report first, because printing to a closed stdout terminates the process
 		var page bytes.Buffer
 		reportErr := report(&page, r)
 		if reportErr == nil {

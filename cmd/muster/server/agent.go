@@ -127,7 +127,6 @@ func (s *agentFlags) checkAgent() error {
 	return s.images.Check()
 }
 
-// nodeLabels parses --labels.
 func (s *agentFlags) nodeLabels() (map[string]string, error) {
 	labels := map[string]string{}
 	for _, l := range s.labels {

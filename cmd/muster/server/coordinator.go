@@ -70,7 +70,6 @@ func (s *coordinatorFlags) externalEtcd() (*etcd.ClientConfig, error) {
 	return &s.etcd, nil
 }
 
-// probeHosts parses --allow-probe-host.
 func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
 	var hosts []netip.Prefix
 	for _, text := range s.allowProbeHost {

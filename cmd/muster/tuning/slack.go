@@ -18,9 +18,9 @@ const (
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value. Only new threads inherit the slack,
-// so the function re-executes the program and returns when the new program calls it again. If that is impossible or unnecessary,
-// it changes nothing and returns 0.
+// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value. Existing threads would keep their
+// old slack, so the first call re-executes the program, and the call in the new program returns. If re-executing is impossible or
+// unnecessary, RaiseTimerSlack changes nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)

@@ -150,7 +150,6 @@ func (s *Store) warnOfVersions(ctx context.Context) {
 	}
 }
 
-// version asks one server for its version.
 func (s *Store) version(ctx context.Context, endpoint string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

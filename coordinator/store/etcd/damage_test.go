@@ -47,7 +47,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 		"all other pages":               func(db, _ []byte) { clear(db[2*page:]) },
 		"a record": func(db, _ []byte) {
 			at := bytes.LastIndex(db, []byte(root+"config/a"))
-			db[at-1] = 0xff // the length of its key
+			db[at-1] = 0xff // corrupt the length of the record's key
 		},
 		"the log": func(_, log []byte) { log[bytes.Index(log, []byte(root+"config/a"))+100] ^= 1 },
 	} {

@@ -162,7 +162,8 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 			proposing.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, fillPause)
 				defer cancel()
-				_, _ = s.DeleteRange(ctx, &etcdserverpb.DeleteRangeRequest{Key: []byte(root)}) // there is no such key
+				// The key does not exist, so this request only adds a Raft entry.
+				_, _ = s.DeleteRange(ctx, &etcdserverpb.DeleteRangeRequest{Key: []byte(root)})
 			})
 		}
 		proposing.Wait()

@@ -61,7 +61,7 @@ type Store struct {
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
-	inOrder  atomic.Bool // whether all servers are known to have progressInOrder
+	inOrder  atomic.Bool // true if all servers are known to have the fix progressInOrder
 
 	mu      sync.Mutex // keeps watches from starting during Close
 	watches sync.WaitGroup
@@ -258,7 +258,7 @@ func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error
 	return err
 }
 
-// read calls page for each page of keys under the prefixes. All pages are from one revision, which it passes to page and returns.
+// read lists the keys under the prefixes and passes each page to the callback. All pages come from one revision, which read returns.
 func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
 	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
@@ -447,7 +447,8 @@ func (s *Store) Progress(ctx context.Context) error {
 		}
 		s.inOrder.Store(all)
 	}
-	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil { // the same metadata as in follow selects its stream
+	// The etcd client selects the watch stream by its metadata, so use the same metadata as Store.follow.
+	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil {
 		return fmt.Errorf("ask for the progress of watches: %w", s.mapError(ctx, err, false))
 	}
 	return nil
@@ -457,9 +458,10 @@ func (s *Store) Progress(ctx context.Context) error {
 type fix map[int]int
 
 var (
-	// progressInOrder: a request for progress is answered only after all events before it (etcd issue 15220). Kubernetes relies on it, too.
+	// With the fix progressInOrder, etcd answers a progress request only after all earlier events (etcd issue 15220). Kubernetes
+	// also relies on this.
 	progressInOrder = fix{4: 31, 5: 13}
-	// freshReads: no linearizable read returns old records after a member was paused, or lost its leadership (etcd issue 20418).
+	// With the fix freshReads, a member that was paused or deposed never returns stale data to a linearizable read (etcd issue 20418).
 	freshReads = fix{4: 42, 5: 28, 6: 9}
 )
 

@@ -104,7 +104,7 @@ func (f *Faults) BreakWatches(err error) {
 	f.breaker = make(chan struct{})
 }
 
-// inject runs do with the fault chosen for c.
+// inject runs a store call with the fault that was chosen for c.
 func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
 	var none T
 	f.mu.Lock()
@@ -138,7 +138,7 @@ func injectErr(ctx context.Context, f *Faults, c Call, do func(context.Context) 
 	return err
 }
 
-// later runs do in a goroutine, unless the store is closed. Close waits for it.
+// later runs a function in a goroutine, unless the store is closed. Close waits for the goroutine.
 func (f *Faults) later(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

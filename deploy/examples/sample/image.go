@@ -25,7 +25,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// The examples name the image imageHost + imagePath. That host does not exist: nodes get the image by an import or from a mirror.
+// imageHost + imagePath is the image name in the examples. The host does not exist, so nodes must import the image or use a mirror.
 const imageHost, imagePath = "registry.example.com", "/sample:1"
 
 // ownImage returns an image whose only file is this program, as /bin/sample.

@@ -25,17 +25,17 @@ const (
 // Image is an image that is ready to run on a node.
 type Image struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The digest of its configuration, "sha256:…".
+	// The digest of the image's configuration, in the form "sha256:…".
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// References by tag, such as "docker.io/library/nginx:latest".
 	Tags []string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
 	// References by digest. An imported image may have none.
 	Digests []string `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
-	// The disk space of its unpacked layers, including those shared with other images.
+	// The disk space of the image's unpacked layers, including those shared with other images.
 	SizeBytes int64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// When it was last pulled or run.
+	// When the image was last pulled or run.
 	LastUseTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=last_use_time,json=lastUseTime,proto3" json:"last_use_time,omitempty"`
-	// Whether a pod on the node needs it.
+	// Whether a pod on the node needs the image.
 	InUse         bool `protobuf:"varint,6,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -210,7 +210,7 @@ type PullImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name. Required.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// A reference as in a manifest. Required.
+	// An image reference, such as "nginx:1.27". Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -310,7 +310,7 @@ func (x *PullImageResponse) GetImage() *Image {
 // The archive ends with the stream.
 type ImportImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required in the first message, ignored in the others.
+	// The node's name. It is required in the first message and ignored in the others.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Up to 32 KiB of data.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`

@@ -39,8 +39,8 @@ type ImageServiceClient interface {
 	PullImage(ctx context.Context, in *PullImageRequest, opts ...grpc.CallOption) (*PullImageResponse, error)
 	// Stores the images of an archive. Needs the role admin, since it can replace the image of any pod.
 	ImportImages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ImportImagesRequest, ImportImagesResponse], error)
-	// Removes a tag, and the image with its last tag. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the
-	// role admin.
+	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
+	// FailedPrecondition (IMAGE_IN_USE). Needs the role admin.
 	RemoveImage(ctx context.Context, in *RemoveImageRequest, opts ...grpc.CallOption) (*RemoveImageResponse, error)
 }
 
@@ -109,8 +109,8 @@ type ImageServiceServer interface {
 	PullImage(context.Context, *PullImageRequest) (*PullImageResponse, error)
 	// Stores the images of an archive. Needs the role admin, since it can replace the image of any pod.
 	ImportImages(grpc.ClientStreamingServer[ImportImagesRequest, ImportImagesResponse]) error
-	// Removes a tag, and the image with its last tag. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the
-	// role admin.
+	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
+	// FailedPrecondition (IMAGE_IN_USE). Needs the role admin.
 	RemoveImage(context.Context, *RemoveImageRequest) (*RemoveImageResponse, error)
 	mustEmbedUnimplementedImageServiceServer()
 }

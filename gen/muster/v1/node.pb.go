@@ -304,14 +304,15 @@ type NodeFacts struct {
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
 	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
-	// Why the node can't run images, with the remedy; empty if it can, or if --images turns them off.
+	// Why the node can't run images, and how to fix that. It is empty if images work or --images disables them.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
 	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names, and prefers images that
 	// pods need.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
 	// Full references of images whose pull recently failed on a full disk. At most 16.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
-	// "ready" if virtual addresses and node ports work on the node, otherwise the reason. Empty from agents that predate them.
+	// "ready" if virtual addresses and node ports work on the node, and otherwise the reason why they do not. Older
+	// agents leave it empty.
 	ServiceProxy  string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -525,9 +526,9 @@ func (x *NodeFacts) GetServiceProxy() string {
 // NodeImage is an image that is stored on a node.
 type NodeImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its full references, by digest and by tag.
+	// The image's full references, by digest and by tag.
 	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
-	// The disk space of its unpacked layers.
+	// The disk space of the image's unpacked layers.
 	SizeBytes     int64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

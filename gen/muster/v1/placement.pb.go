@@ -985,8 +985,8 @@ type TopologySpreadConstraint struct {
 	WhenUnsatisfiable TopologySpreadConstraint_WhenUnsatisfiable `protobuf:"varint,3,opt,name=when_unsatisfiable,json=whenUnsatisfiable,proto3,enum=muster.v1.TopologySpreadConstraint_WhenUnsatisfiable" json:"when_unsatisfiable,omitempty"`
 	// Selects the pods to count, within the pod's namespace. An unset selector matches no pods.
 	LabelSelector *LabelSelector `protobuf:"bytes,4,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// With fewer domains than this, the skew is measured against zero pods. It is at least 1, defaults to 1 and needs
-	// DO_NOT_SCHEDULE.
+	// The expected number of domains. If there are fewer, the emptiest domain counts as having no pods. The minimum and
+	// default is 1. It requires DO_NOT_SCHEDULE.
 	MinDomains *int32 `protobuf:"varint,5,opt,name=min_domains,json=minDomains,proto3,oneof" json:"min_domains,omitempty"`
 	// Applies to nodes that do not match the pod's node selector or node affinity. The default is HONOR.
 	NodeAffinityPolicy NodePolicy `protobuf:"varint,6,opt,name=node_affinity_policy,json=nodeAffinityPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_affinity_policy,omitempty"`

@@ -1813,8 +1813,8 @@ type EnvVar struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The literal value, in which $(NAME) is expanded. It must be empty if another source is set.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// A field of the pod: metadata.{name,namespace,UID,labels['…'],annotations['…']}, spec.nodeName,
-	// status.{podIP,hostIP}.
+	// Takes the value from a field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName
+	// or status.{podIP,hostIP}.
 	FieldPath string `protobuf:"bytes,3,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	// Takes the value from a ConfigMap or Secret.
 	Key *KeyReference `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
@@ -5105,11 +5105,11 @@ type StoryStep struct {
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
 	// A one-sentence description.
 	Text string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
-	// The attempt, for ATTEMPT.
+	// The probe attempt. It is set if kind is ATTEMPT.
 	Attempt *ProbeAttempt `protobuf:"bytes,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// How the container ended, for ENDED.
+	// How the container terminated. It is set if kind is ENDED.
 	Terminated *ContainerTerminated `protobuf:"bytes,6,opt,name=terminated,proto3" json:"terminated,omitempty"`
-	// The name of the phase, such as "fence", for PHASE.
+	// The name of the failover phase, such as "fence". It is set if kind is PHASE.
 	Phase string `protobuf:"bytes,7,opt,name=phase,proto3" json:"phase,omitempty"`
 	// The duration of a PHASE, the delay of a BACKOFF, or the grace period of a KILL.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`

@@ -96,9 +96,10 @@ type ServiceSpec struct {
 	SessionAffinity string `protobuf:"bytes,7,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
 	// How long an idle client keeps its endpoint under ClientIP: 1 to 86400, default 10800.
 	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
-	// "Cluster" (default), or "Local": the cluster IP forwards to endpoints on the client's node only.
+	// "Cluster" (default) or "Local". With "Local", the cluster IP forwards only to endpoints on the client's node.
 	InternalTrafficPolicy string `protobuf:"bytes,9,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3" json:"internal_traffic_policy,omitempty"`
-	// "Cluster" (default with node ports), or "Local": node ports forward to endpoints on that node only and keep the client's address.
+	// "Cluster" (default with node ports) or "Local". With "Local", a node port forwards only to endpoints on its node,
+	// and preserves the client's address.
 	ExternalTrafficPolicy string `protobuf:"bytes,10,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3" json:"external_traffic_policy,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache

@@ -19,7 +19,7 @@ import (
 	resourcepb "go.opentelemetry.io/proto/otlp/resource/v1"
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/grpc"
-	_ "google.golang.org/grpc/encoding/gzip" // OTEL_EXPORTER_OTLP_COMPRESSION
+	_ "google.golang.org/grpc/encoding/gzip" // lets tests set OTEL_EXPORTER_OTLP_COMPRESSION=gzip
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 )

@@ -50,7 +50,8 @@ func checkExit(code int32) error {
 	return nil
 }
 
-// drivers start a runtime, with its daemon in the given cgroup v2 directory. The runtime ends with the job's PID namespace.
+// drivers has the function that starts each runtime, with its daemon in the given cgroup v2 directory. The runtime is killed when
+// the job's PID namespace ends.
 var drivers = map[string]func(ctx context.Context, j job, daemonCgroup string) (driver, error){
 	"muster": startMuster, "containerd": startContainerd,
 }
@@ -273,7 +274,7 @@ func (b *bench) helperMemory() (sum float64, err error) {
 		switch {
 		case err != nil:
 			return 0, err
-		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // the job's shell, the job, a zombie
+		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // skip the job's shell, the job itself and zombies
 		case !slices.Contains(members, pid):
 			return 0, fmt.Errorf("process %q is outside the cgroup", argv)
 		case pid != b.daemonPID() && !strings.HasPrefix(string(argv), "sleep\x00"):

@@ -92,7 +92,8 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir) // not after each round: on ext4, recent deletions slow down the creation of files
+	// Remove the data only at the end. On ext4, recent deletions slow down the creation of files.
+	defer os.RemoveAll(dir)
 	if err := os.Chmod(dir, 0o711); err != nil {
 		return err
 	}
