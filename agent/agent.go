@@ -44,7 +44,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Agent is a single run of an agent. Its fields are in build order. Each is set once, before any part runs.
+// Agent is a single run of an agent. Its fields are listed in the order in which Run builds them, and are set before any part starts.
 type Agent struct {
 	cfg         Config
 	log         *slog.Logger
@@ -58,7 +58,7 @@ type Agent struct {
 	address        *address
 	networkMode    string
 	supervisorArgv []string
-	supervisorNote string // explains a fallback from the supervisor binary to this program
+	supervisorNote string // if set, explains why this program runs in place of the supervisor binary
 	disk           *diskCheck
 	guard          *guard.Client
 	lease          *lease.Lease

@@ -18,8 +18,8 @@ import (
 const (
 	// The data directory is checked every checkInterval, or every recheckInterval while it has a problem.
 	checkInterval, recheckInterval = 30 * time.Second, 5 * time.Second
-	// minFree (bytes) and minInodes are enough to start a pod and write its first logs. Recovering from a shortage takes twice as
-	// much, which prevents flapping.
+	// minFree (bytes) and minInodes are enough to start a pod and write its first logs. A shortage ends only when twice as much
+	// is free, which prevents flapping.
 	minFree, minInodes = 16 << 20, 256
 )
 

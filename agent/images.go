@@ -22,7 +22,7 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages determines the image mode from --images. works is whether the runtime can run images; if not, reason explains why.
+// resolveImages determines the image mode from --images. If the runtime cannot run images, works is false and reason explains why.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

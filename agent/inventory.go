@@ -20,8 +20,8 @@ import (
 const (
 	// inventoryPause batches changes of the image store, because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
-	// noSpaceTime is how long a node declines an image that did not fit on its disk. It accepts the image earlier once freedEnough bytes
-	// were freed.
+	// noSpaceTime is how long a node declines an image that did not fit on its disk. The time ends early if the free space grows
+	// by freedEnough bytes.
 	noSpaceTime = 5 * time.Minute
 	freedEnough = 2 * minFree
 )

@@ -117,7 +117,7 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	}
 	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
 	c.requests++
-	// gRPC reduces a handshake error to text, so catch a wrong CA here. Retrying cannot fix it.
+	// gRPC turns a handshake error into plain text, so detect a wrong CA during the handshake. Retrying cannot fix that error.
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	verify := cfg.VerifyConnection
@@ -185,7 +185,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// Certificates from older coordinators lack the name that Prometheus verifies. They are renewed early, once per run.
+	// Certificates from older coordinators lack the DNS name that Prometheus verifies. Renew them early, at most once per agent run.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // one long sleep would miss clock changes and suspends

@@ -17,7 +17,7 @@ import (
 )
 
 // metrics records probe results under the kubelet's metric names and labels. It is a native Prometheus collector because an
-// OpenTelemetry meter can't delete the series of a removed probe (rule 13.1). Each probe uses about 200 bytes.
+// OpenTelemetry meter can't delete the series of a removed probe (rule 13.1 of docs/probes.md). Each probe uses about 200 bytes.
 type metrics struct {
 	lag metric.Float64Histogram
 
@@ -30,7 +30,7 @@ type metrics struct {
 type series struct {
 	next *series
 	id   spec.ProbeID
-	// runs counts runs by result. At ten runs per second, 32 bits last 13 years.
+	// runs counts probe runs by result. At ten runs per second, a 32-bit counter overflows after 13 years.
 	runs [spec.ResultFailure + 1]uint32
 	took durations
 }
@@ -74,7 +74,7 @@ func (a *Agent) registerMetrics() error {
 
 var resultLabels = [...]string{spec.ResultUnknown: "unknown", spec.ResultSuccess: "successful", spec.ResultFailure: "failed"}
 
-// Run records the result of one probe run (rule 13).
+// Run records the result of one probe run (rule 13 of docs/probes.md).
 func (m *metrics) Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -114,7 +114,7 @@ func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget deletes the series of a removed probe (rule 13.1). If another probe shares its histogram, that probe inherits the counts.
+// Forget deletes the series of a removed probe. If another probe shares its histogram, that probe inherits the counts.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

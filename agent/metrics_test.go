@@ -27,7 +27,7 @@ func newTestMetrics(t testing.TB) (*metrics, *telemetry.Metrics) {
 	return m, all
 }
 
-// Rules 13 and 13.1.
+// Rules 13 and 13.1 of docs/probes.md.
 func TestProbesAreCountedUnderTheKubeletsNamesForAsLongAsTheyLast(t *testing.T) {
 	m, all := newTestMetrics(t)
 	pod := spec.ObjectName{Namespace: "default", Name: "web"}
@@ -36,7 +36,7 @@ func TestProbesAreCountedUnderTheKubeletsNamesForAsLongAsTheyLast(t *testing.T) 
 	m.Run(pod, id, spec.ResultSuccess, 20*time.Second)
 	m.Run(pod, id, spec.ResultFailure, time.Millisecond)
 	successor := id
-	successor.PodUID = "u2" // the same name: one histogram
+	successor.PodUID = "u2" // the pod name is the same, so both pods share one histogram
 	m.Run(pod, successor, spec.ResultSuccess, time.Millisecond)
 
 	served := func() string {

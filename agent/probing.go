@@ -25,8 +25,8 @@ type Probing struct {
 	Metrics http.Handler
 }
 
-// NewProbing builds a prober that records its attempts in a history and in metrics. It sets cfg.Last, cfg.Forgotten and cfg.Metrics
-// itself. file may be nil. No probe runs before Run.
+// NewProbing builds a prober that records its attempts in a history and in metrics. It overwrites cfg.Last, cfg.Removed and
+// cfg.Metrics. The file may be nil. Probing starts when Run is called.
 func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.File) (*Probing, error) {
 	metrics, err := newMetrics(registry)
 	if err != nil {

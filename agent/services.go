@@ -110,7 +110,7 @@ func CleanNetwork(dataDir string) error {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
 	if !hostgw.Permitted() {
-		return nil // an unprivileged agent creates none of these
+		return nil // an unprivileged agent creates no links, routes or rules
 	}
 	podNet := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))

@@ -38,7 +38,8 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession connects to a coordinator, after replacing an expired or revoked certificate. lastErr ended the previous session.
+// dialSession connects to a coordinator, after replacing an expired or revoked certificate. lastErr is the error that ended the
+// previous session.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
 	if reason.Of(lastErr) == reason.Revoked { // the node was deleted
 		a.services.leave()
@@ -101,7 +102,7 @@ func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 
-// leasedPods passes assignments to the lease before the runner sees them, so that fenced pods can get a slot.
+// leasedPods passes assignments to the lease before the runner sees them, so that fenced pods can get a slot in the fence page.
 type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease

@@ -17,7 +17,7 @@ const (
 	tokenCacheTTL = time.Minute
 	// maxCachedTokens limits the cache, which needs one entry per monitoring system.
 	maxCachedTokens = 64
-	// reviewTimeout limits a review to half of Prometheus' default scrape timeout.
+	// reviewTimeout limits the wait for the coordinator to validate a token. It is half of Prometheus' default scrape timeout.
 	reviewTimeout = 5 * time.Second
 )
 
@@ -25,7 +25,7 @@ const (
 type tokenCache struct {
 	review   func(ctx context.Context, token string) error
 	accepted *lru.Cache[[sha256.Size]byte, time.Time]
-	// unknown limits reviews of tokens that are not in the cache, so that unauthenticated peers can't overload the coordinator.
+	// unknown rate-limits the validation of uncached tokens, so that unauthenticated peers can't overload the coordinator.
 	unknown *rate.Limiter
 }
 

@@ -46,7 +46,7 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 	})
 }
 
-// If a review adopted a new address, the agent would not notice that its session still uses the lost one.
+// A token review must not change the node's address. Otherwise the agent would not notice that its session still uses the old address.
 func TestTokenReviewDoesNotChangeTheNodeAddress(t *testing.T) {
 	c := serveJoins(t)
 	d := &dialer{join: []string{c.address}, ca: c.ca, certificate: &identity.Holder{}, connected: func(local netip.Addr) {

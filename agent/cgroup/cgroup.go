@@ -46,7 +46,7 @@ const DefaultParent = "/muster"
 
 // Config selects the location of an agent's cgroups.
 type Config struct {
-	// DataDir is the absolute path of the agent's data directory. Its hash names the root.
+	// DataDir is the absolute path of the agent's data directory. The agent's root cgroup is named after a hash of this path.
 	DataDir string
 	// Parent is the cgroup in which the root is created, relative to each hierarchy's mount point. The default is DefaultParent.
 	// A non-root user needs a delegated cgroup.
@@ -330,8 +330,7 @@ func childNames(dir string) (names []string, err error) {
 // isGone reports whether err means that the group was removed. Its files return ENODEV during the removal.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
-// write writes a cgroup file. Like readFile it avoids package os, whose attempt to register the file with the poller would double
-// the cost.
+// write writes a cgroup file. It avoids package os, which would double the cost by trying to register the file with Go's poller.
 func write(dir, file, value string) error {
 	path := dir + "/" + file
 	fd, err := open(path, unix.O_WRONLY|unix.O_TRUNC)

@@ -51,7 +51,8 @@ func TestSharesWeightAndQuotaStayInTheKernelsBounds(t *testing.T) {
 	})
 }
 
-// tree simulates a cgroup v2 mount with regular files. Call plant for a group before creating it, because no kernel adds its files.
+// tree simulates a cgroup v2 mount with regular files. Tests must call createGroup for each group first, because no kernel adds
+// the files.
 type tree struct {
 	t     *testing.T
 	mount string

@@ -164,7 +164,7 @@ func (g Group) limit(l Limits, isNew bool) error {
 			setSwap("memory.swap.max", "max")
 		}
 	default:
-		// The kernel requires memsw to be at least the memory limit at all times, so remove it first.
+		// The limit for memory plus swap (memsw) must never be below the memory limit, so remove the memsw limit first.
 		if !isNew {
 			setSwap("memory.memsw.limit_in_bytes", "-1")
 		}

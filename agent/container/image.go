@@ -18,8 +18,8 @@ var (
 // Images is a runtime's image store. All methods are safe for concurrent use. A reference is written as in a manifest: "nginx",
 // "example.com/team/app:1.2" or "app@sha256:…".
 type Images interface {
-	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing, and also if it was
-	// pulled with a pod's secret and auth has no credential that the registry has accepted for it.
+	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing. An image that was
+	// pulled with a pod's secret also counts as missing, unless auth contains a credential that the registry has accepted for it.
 	Find(ctx context.Context, ref string, auth []DockerConfig) (Image, error)
 	// Pull resolves a reference at its registry, and downloads and unpacks the missing layers. It tries the matching credentials of
 	// auth first, then the node's own. progress may be nil; it must not block.
@@ -50,12 +50,13 @@ type PullProgress struct {
 type Image struct {
 	// ID is the digest of the image's configuration, "sha256:…".
 	ID string
-	// Tags and Digests are its references in full: "docker.io/library/nginx:latest", "docker.io/library/nginx@sha256:…". In a result
-	// of Find or Pull the first digest is that of the requested reference. An imported image may have no digest.
+	// Tags and Digests are the image's full references, such as "docker.io/library/nginx:latest" and
+	// "docker.io/library/nginx@sha256:…". Find and Pull put the digest of the requested reference first. An imported image may
+	// have no digest.
 	Tags, Digests []string
-	// SizeBytes is the disk space of its unpacked layers, including those shared with other images.
+	// SizeBytes is the disk space of the image's unpacked layers, including those shared with other images.
 	SizeBytes int64
-	// LastUsed is when it was last pulled or run. InUse reports whether a pod on this node needs it.
+	// LastUsed is when the image was last pulled or run. InUse reports whether a pod on this node needs it.
 	LastUsed time.Time
 	InUse    bool
 	// Config is set by Find and Pull only.
@@ -75,6 +76,7 @@ type ImageConfig struct {
 type Layers struct {
 	// Dir is the absolute path of the directory that contains the layers of all images.
 	Dir string
-	// Names are 1 to 500 entries of Dir, the top layer first. Each has at most 6 characters, since mount options are limited to 4 KiB.
+	// Names lists the image's 1 to 500 layer directories in Dir, top layer first. A name has at most 6 characters, because mount
+	// options are limited to 4 KiB.
 	Names []string
 }

@@ -302,7 +302,7 @@ func TestRunStopsIfCancelledDuringStartup(t *testing.T) {
 	}
 }
 
-// checkStops runs a server with a fake upstream resolver, calls use, and checks that the server then shuts down.
+// checkStops runs a server with a fake upstream resolver, runs the callback, and checks that the server then shuts down.
 func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(s *Server)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "resolv.conf")

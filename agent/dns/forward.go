@@ -66,7 +66,6 @@ func newForwarder(path string) *forwarder {
 	return &forwarder{path: path, cache: c, now: time.Now, exchange: exchange}
 }
 
-// exchange sends a query to one resolver and returns the response.
 func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg, error) {
 	client := dns.Client{Net: network, Timeout: upstreamTimeout}
 	conn, err := client.DialContext(ctx, server)

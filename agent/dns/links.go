@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxLinkBytes limits the service links of a container to about 120 Services. In Kubernetes a large namespace can make every exec fail
-// with E2BIG.
+// maxLinkBytes limits the Service environment variables of a container, which allows about 120 Services. Without a limit, as in
+// Kubernetes, a namespace with many Services makes every exec fail with E2BIG.
 const maxLinkBytes = 32 << 10
 
 // ServiceLinks returns the variables for the Services of a namespace, as "NAME=value". Services are sorted by name, and those beyond

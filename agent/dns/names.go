@@ -39,7 +39,7 @@ type Names struct {
 	known bool
 	// virtual is true if cluster IPs work on this node.
 	virtual bool
-	// all has the Services by namespace and name.
+	// all stores the Services by namespace and name.
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries.
 	hosts map[netip.Addr]string
@@ -110,8 +110,8 @@ func hostLabel(e spec.Endpoint) string {
 // inClusterDomain reports whether a lower-case name is in the cluster domain.
 func inClusterDomain(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
 
-// answer fills in the reply to a query in the cluster domain. It shuffles the records to spread clients that always use the first
-// address.
+// answer fills in the reply to a query in the cluster domain. It shuffles the records to balance load, because many clients use
+// only the first address.
 func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap func(i, j int))) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

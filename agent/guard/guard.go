@@ -41,7 +41,7 @@ const (
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
 	// are closed immediately.
 	maxClients = 1100
-	// numberPort is the UDP port that the guard binds to reserve its node number.
+	// numberPort is the UDP port that the guard binds on 127.77.N.0 to reserve the node number N.
 	numberPort = 7704
 	// MaxNode is the largest node number.
 	MaxNode = 254
@@ -245,8 +245,8 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce kills pods with a best-effort fence whose deadline has passed or whose supervisor has died. It kills all their
-// supervisors first, because that stops most processes and the search for the rest is slow.
+// enforce kills each pod with a best-effort fence if its deadline has passed or its supervisor has died. It kills the supervisors
+// of these pods first, which stops most processes. Only then does it start the slow search for the rest.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -333,7 +333,7 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns a status line that was computed after the time requested. Concurrent requests share one result, because
+// cachedStatus returns a status line that was computed after the given time. Concurrent requests share one result, because
 // computing it reads the records of all pods.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()

@@ -348,7 +348,7 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	}
 }
 
-// pageHolder records this process, which has the page open, as a supervisor.
+// pageHolder registers the test process as a supervisor, so that a new guard can recover the fence page from it.
 func pageHolder(t *testing.T, dir string) {
 	t.Helper()
 	self, err := os.FindProcess(os.Getpid())

@@ -408,8 +408,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older finds the newest block whose sequence number is less than below, where 0 means no limit. It returns the probe's attempts
-// in that block and the block's number, or 0 if there is no such block.
+// older finds the newest block before the given sequence number, or the newest of all if that number is 0. It returns the probe's
+// attempts in that block and the block's number. The number is 0 if there is no such block.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

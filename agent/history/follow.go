@@ -18,9 +18,9 @@ type follower struct {
 	dropped uint64
 }
 
-// Follow calls take with batches of new attempts of the matching probes, until ctx ends or take fails. The first call has no
-// attempts and signals that the subscription is active. dropped counts the attempts lost before the batch because take was too
-// slow. match must not block.
+// Follow passes batches of new attempts of the matching probes to the take callback, until ctx ends or the callback fails. The
+// first batch is empty and signals that the subscription is active. Each batch comes with the number of attempts that were
+// dropped because the callback was too slow. The match function must not block.
 func (h *History) Follow(
 	ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error,
 ) error {

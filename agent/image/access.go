@@ -11,7 +11,7 @@ type access []string
 
 const (
 	everyone = "*"
-	// maxAccessKeys limits the growth caused by rotating passwords. Evicting a key only causes one more pull.
+	// maxAccessKeys limits the length of an access list, which grows with each new password. Evicting a key only causes one more pull.
 	maxAccessKeys = 64
 )
 

@@ -26,7 +26,7 @@ type naming struct {
 	imported bool
 }
 
-// changes returns the entries of names that must change to give an image this name.
+// changes returns the index entries to add or update so that this name refers to the image with the given ID.
 func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEntry {
 	changed := map[string]nameEntry{}
 	byDigest := n.ref.Repository() + "@" + n.digest
@@ -44,13 +44,13 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		set(byDigest, false) // not marked as imported, so the image can be collected once its tag has moved
+		set(byDigest, false) // not marked as imported: garbage collection may delete the image once it loses its tag
 	}
 	set(n.ref.String(), n.imported)
 	return changed
 }
 
-// commit adds an image to the index. Its layers are unpacked, and the caller retains them.
+// commit adds an image to the index. The layers must be unpacked, and the caller must hold a reference to each.
 func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, name naming) (container.Image, error) {
 	var rec *record
 	if _, release, err := s.Acquire(meta.id); err == nil {

@@ -23,22 +23,23 @@ const (
 	retryDelay       = 200 * time.Millisecond
 )
 
-// downloadKey includes the registry, so that a slow registry can't delay pulls from another.
+// downloadKey identifies a shared download. It includes the registry, so that a slow registry can't delay pulls from other registries.
 type downloadKey struct {
 	host   string
 	digest v1.Hash
 	size   int64
 }
 
-// download fetches a blob for all pulls that need it. The last pull to leave cancels it and waits for its goroutine.
+// download fetches a blob once for all pulls that need it. The last pull that calls leaveDownload cancels the download and waits
+// for its goroutine.
 type download struct {
 	key downloadKey
-	// session and keys are those of the pull that started it.
+	// session and keys belong to the pull that started the download.
 	session  *registry.Session
 	keys     access
 	cancel   context.CancelFunc
 	received atomic.Int64
-	// pulls is guarded by Store.mu.
+	// pulls counts the pulls that use the download. It is guarded by Store.mu.
 	pulls int
 
 	// done is closed when file and err are final.
@@ -62,7 +63,7 @@ func (d *download) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// joinDownloadLocked returns a download of the blob, and starts one if necessary. The caller must leave it.
+// joinDownloadLocked returns the shared download of the blob, starting it if necessary. The caller must call leaveDownload afterwards.
 func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 	s, key := p.store, downloadKey{p.ref.Host, blob.Digest, blob.Size}
 	for _, d := range s.downloads[key] {
@@ -102,7 +103,7 @@ func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) er
 	return copyVerified(io.MultiWriter(&unpack.SpaceGuard{Dir: dir}, io.NewOffsetWriter(d.file, 0), d), body, blob)
 }
 
-// leaveDownload ends a pull's use of d, which may be nil.
+// leaveDownload drops a pull's reference to a shared download. d may be nil.
 func (s *Store) leaveDownload(d *download) {
 	if d == nil {
 		return
@@ -137,7 +138,8 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add calls run in a new goroutine, when it has a slot or when ctx ends.
+// add queues a function to run in a new goroutine as soon as a download slot is free. If ctx ends first, the function runs
+// without a slot.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxArchiveImages limits the names in one archive.
+// maxArchiveImages limits the number of image names in one archive.
 const maxArchiveImages = 1000
 
 var errUnnamed = errors.New(`an image in the archive has no name; save it by name, as in "docker save NAME:TAG"`)
@@ -53,7 +53,7 @@ func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName strin
 	return s.importArchive(ctx, a, defaultName)
 }
 
-// spool writes a stream to a file. It collects garbage on the way, because the stream can't be read again.
+// spool writes a stream to a file. If the disk fills, it deletes unused images and continues, because the stream can't be read again.
 type spool struct {
 	ctx   context.Context
 	store *Store
@@ -74,13 +74,13 @@ type savedImage struct {
 	RepoTags, Layers []string
 }
 
-// archivedImage is the target of a name in an archive: entries of an OCI index, or else an image of "docker save".
+// archivedImage is a named image in an archive. It is described either by OCI index entries or by a "docker save" manifest entry.
 type archivedImage struct {
 	entries []v1.Descriptor
 	saved   savedImage
 }
 
-// images returns the archive's images by full name. defaultName, if set, is the repository of an image that has none.
+// images returns the archive's images by full name. defaultName, if set, is the repository name for unnamed images.
 func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 	var layout manifest
 	var saved []savedImage
@@ -102,7 +102,7 @@ func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 		case name != "" || strings.ContainsAny(refName, "/:"):
 			name = spec.NormalizeImage(cmp.Or(name, refName))
 			named[name] = archivedImage{entries: append(named[name].entries, d)}
-		default: // ref.name is a tag or missing
+		default: // the ref.name annotation is missing or contains only a tag
 			name = defaultName + ":" + cmp.Or(refName, "latest")
 			unnamed[name] = archivedImage{entries: append(unnamed[name].entries, d)}
 		}
@@ -154,7 +154,7 @@ func (s *Store) importArchive(ctx context.Context, a *archive, defaultName strin
 	return images, nil
 }
 
-// resolve returns an image and the digest of its top manifest. The format of "docker save" has no digests of manifests and blobs.
+// resolve returns the image's metadata and the digest of its top-level manifest. A "docker save" archive has no manifest or blob digests.
 func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, string, error) {
 	if img.entries != nil {
 		return (&resolver{source: a}).choose(ctx, img.entries)

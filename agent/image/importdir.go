@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// scanInterval is the time between two scans of import/. Polling also sees changes behind links and deep in a layout.
+	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
+	// symlink targets and subdirectories.
 	scanInterval = time.Second
 	// quietScans is the number of scans for which an invalid archive must stay unchanged before it is reported. The file may
 	// still be being copied.
@@ -30,7 +31,7 @@ const (
 
 func (s *Store) importDir() string { return filepath.Join(s.cfg.Dir, "import") }
 
-// importFile is the state of one version of an entry of import/.
+// importFile tracks one version of an archive in the import directory.
 type importFile struct {
 	fingerprint string
 	// scans counts the earlier scans that saw this version.
@@ -45,8 +46,8 @@ func (s *Store) watchImports(ctx context.Context) {
 	}
 }
 
-// scanImports loads the new entries of import/ that have not changed since the previous scan. The first scan, with a nil
-// previous, loads all new entries immediately. The result must be passed to the next scan.
+// scanImports loads new archives from the import directory once they are unchanged between two scans. For the first scan,
+// previous is nil and all new archives are loaded immediately. The result must be passed to the next scan.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
 	if err != nil {
@@ -59,7 +60,7 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	files, loaded := map[string]importFile{}, map[string]string{}
 	for _, entry := range entries {
 		name := entry.Name()
-		if strings.HasPrefix(name, ".") { // temporary files, such as rsync's
+		if strings.HasPrefix(name, ".") { // skip temporary files, such as those of rsync
 			continue
 		}
 		f := previous[name]
@@ -93,7 +94,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	return files
 }
 
-// fingerprint changes when a file, or a file in a directory, is written or replaced. It uses ctime, which copy programs can't preserve.
+// fingerprint returns a value that changes when any file at or below root is written or replaced. It uses ctime because copy
+// programs can preserve mtime.
 func fingerprint(root string) string {
 	if target, err := filepath.EvalSymlinks(root); err == nil {
 		root = target
@@ -149,7 +151,7 @@ func (s *Store) importPath(ctx context.Context, path, defaultName string) ([]con
 	}
 	defer f.Close()
 	a, err := scanTar(f)
-	if errors.Is(err, errNotArchive) { // it may be compressed
+	if errors.Is(err, errNotArchive) { // the file may be a compressed archive
 		return s.importStream(ctx, io.NewSectionReader(f, 0, math.MaxInt64), defaultName)
 	}
 	if err != nil {

@@ -31,22 +31,23 @@ type index struct {
 	// Images are keyed by ID, and Names by full reference.
 	Images map[string]*record
 	Names  map[string]nameEntry
-	// Imports has the fingerprint of each loaded entry of import/.
+	// Imports stores the fingerprint of each archive that was loaded from the import directory.
 	Imports map[string]string
 }
 
 // record is a stored image.
 type record struct {
-	// ConfigFile is an entry of layers/. Deleting it removes the image, which works even if the disk is too full for a new index.
+	// ConfigFile names the image's configuration file in layers/. Deleting the file removes the image, even if the disk is too
+	// full to write a new index.
 	ConfigFile string
-	// Layers has the lowest layer first.
+	// Layers lists the image's layers, lowest first.
 	Layers   []*layer
 	LastUsed time.Time
 
 	users int
 }
 
-// nameEntry is the target of a tag or a digest.
+// nameEntry records which image a tag or digest refers to.
 type nameEntry struct {
 	ID string
 	// Digest is the full reference by digest. It is empty for an archive without manifests.

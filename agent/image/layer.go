@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/dirtree"
 )
 
-// layer is a directory of layers/. Its content depends on the layers below it, so the chain ID identifies it. Store.mu guards the fields.
+// layer is an unpacked image layer in layers/. It is identified by its chain ID, which also covers the lower layers, because they
+// affect its content. Store.mu guards the fields.
 type layer struct {
 	ChainID string
 	// Name and SizeBytes are set once, when the layer is unpacked. Access is empty until then.
@@ -21,7 +22,7 @@ type layer struct {
 
 	// refs counts the images and the running pulls that need the layer.
 	refs int
-	// unpacking is a lock whose waiters can be cancelled.
+	// unpacking is a lock that is held while the layer is unpacked. It is a channel so that waiting can be cancelled.
 	unpacking chan struct{}
 }
 
@@ -35,7 +36,7 @@ func topFirst(layers []*layer) []string {
 	return names
 }
 
-// retainLocked adds a reference to the store's layer with l's chain ID. It registers l if there is none.
+// retainLocked adds a reference to the stored layer that has the same chain ID as l. If there is no such layer, it stores l.
 func (s *Store) retainLocked(l *layer) *layer {
 	if s.layers[l.ChainID] == nil {
 		l.unpacking = make(chan struct{}, 1)
@@ -46,7 +47,8 @@ func (s *Store) retainLocked(l *layer) *layer {
 	return l
 }
 
-// retainChain returns an image's layers, unpacked or not. The caller releases them.
+// retainChain adds a reference to each layer of an image and returns the layers, which may not be unpacked yet. The caller must
+// release them.
 func (s *Store) retainChain(diffIDs []string) []*layer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,8 +87,8 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last layer of a chain, and adds the keys of the blob's source to its access list. If the layer exists for
-// other keys, the new copy only proves that the source has the content.
+// unpackTop unpacks the last layer of a chain, and adds keys to the layer's access list. If the layer exists but keys give no
+// access to it, the blob is unpacked only to verify its content, and the copy is discarded.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {
@@ -126,7 +128,7 @@ func (s *Store) tempFile() (*os.File, error) {
 	return f, err
 }
 
-// deleteFiles deletes entries of layers/. After a failure the next start tries again.
+// deleteFiles deletes entries of layers/. If that fails, they are deleted when the agent next starts.
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
 		if err := dirtree.RemoveAll(s.path(name)); err != nil {

@@ -59,7 +59,8 @@ func rerun(t *testing.T, test string, attr *syscall.SysProcAttr) {
 	}
 }
 
-// tree describes files by path: "dir MODE", "fifo MODE", "-> TARGET" or "MODE CONTENT", then "uid=N" and extended attributes.
+// tree maps each path to a description of the file: "dir MODE", "fifo MODE", "-> TARGET" or "MODE CONTENT". The owner ("uid=N")
+// and extended attributes may follow.
 type tree map[string]string
 
 // treeOf mounts an image as a container would, and returns its files.

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxLayers is the limit of overlayfs.
+	// maxLayers is the maximum number of layers that overlayfs can mount.
 	maxLayers = 500
-	// maxLayerBytes keeps sums of sizes far from overflow.
+	// maxLayerBytes limits the size of a layer, so that the sum of all layer sizes cannot overflow.
 	maxLayerBytes = 1 << 40
 	// maxManifests limits the manifests and nested indexes that are read to find one image.
 	maxManifests = 16
@@ -50,12 +50,12 @@ type manifest struct {
 type metadata struct {
 	id     string
 	config container.ImageConfig
-	// blobs and diffIDs have one entry per layer, and at least one. A blob of size 0 needs no source.
+	// blobs and diffIDs have one entry per layer, and are never empty. A blob of size 0 does not have to be fetched.
 	blobs   []v1.Descriptor
 	diffIDs []string
 }
 
-// resolver finds the node's image below a manifest or an index.
+// resolver follows manifests and indexes to find the image for this node's platform.
 type resolver struct {
 	source source
 	reads  int
@@ -86,7 +86,8 @@ func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata,
 	return meta, digestOf(data), err
 }
 
-// choose resolves the best entry of an index. The lowest variant wins, since every CPU runs it. Entries without a platform come last.
+// choose resolves the index entry that best fits this node's platform. It prefers the oldest CPU variant, which is the most
+// compatible. Entries without a platform are tried last.
 func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metadata, string, error) {
 	var matching, unlabelled []v1.Descriptor
 	var others []string
@@ -124,7 +125,7 @@ func isConfigType(mediaType string) bool {
 		mediaType == "application/octet-stream" // written by Docker 1.10
 }
 
-// runsHere reports whether a platform is the node's. Missing values match.
+// runsHere reports whether os and arch match this node. An empty value always matches.
 func runsHere(os, arch string) bool {
 	arch = cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[arch], arch)
 	return (os == "" || os == "linux") && (arch == "" || arch == runtime.GOARCH)
@@ -177,7 +178,7 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	for _, diffID := range file.RootFS.DiffIDs {
 		meta.diffIDs = append(meta.diffIDs, diffID.String())
 	}
-	if len(blobs) == 0 { // overlayfs needs a layer
+	if len(blobs) == 0 { // overlayfs needs at least one layer
 		meta.blobs, meta.diffIDs = []v1.Descriptor{{}}, []string{digestOf(nil)}
 	}
 	return meta, nil

@@ -50,7 +50,7 @@ type pull struct {
 	// downloads has an entry per layer: nil if the layer needs no download, or is done.
 	downloads []*download
 	queue     downloadQueue
-	// finished is the progress without the downloads that are still running.
+	// finished is the pull's progress, excluding downloads that are still running.
 	finished container.PullProgress
 }
 
@@ -73,7 +73,7 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	defer s.release(layers)
 	missing := p.startDownloads(layers)
 	defer func() {
-		for _, d := range slices.Backward(p.downloads) { // backward, so that no queued download starts
+		for _, d := range slices.Backward(p.downloads) { // cancel in reverse order, so that no queued download starts
 			s.leaveDownload(d)
 		}
 	}()
@@ -91,7 +91,8 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// heldKeys are the keys with which the pull may reuse layers. The registry has just granted it access to the repository.
+// heldKeys returns the access keys that let this pull reuse stored layers. They include the repository, because the registry has
+// just granted access to it.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
 // startDownloads starts or joins the downloads of the missing layers, and returns their positions.

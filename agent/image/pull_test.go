@@ -184,7 +184,7 @@ func TestPrivateLayerIsSharedOnlyAfterProof(t *testing.T) {
 	equal(t, "files in the store", len(must(os.ReadDir(s.layersDir))), files)
 }
 
-// startPull returns when the pull has started or joined its downloads.
+// startPull starts a pull in the background and waits until its downloads have begun. The channel receives the pull's result.
 func startPull(ctx context.Context, s *Store, ref string) <-chan error {
 	result, started := make(chan error, 1), make(chan struct{})
 	signal := sync.OnceFunc(func() { close(started) })
@@ -197,7 +197,7 @@ func startPull(ctx context.Context, s *Store, ref string) <-chan error {
 	return result
 }
 
-// delay blocks the requests whose path ends in suffix. After resume they go to the handler.
+// delay blocks registry requests whose path ends in suffix. Calling resume passes them on to the handler.
 func delay(reg *imagetest.Registry, suffix string, handler http.Handler) (resume func()) {
 	gate := make(chan struct{})
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {

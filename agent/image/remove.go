@@ -22,7 +22,8 @@ const (
 	// Garbage collection starts above highPercent of disk use and stops at lowPercent, like the kubelet's.
 	highPercent, lowPercent = 85, 80
 	collectInterval         = 30 * time.Second
-	// minUnused protects an image between a Find or Pull and the start of its container.
+	// minUnused is how long an image must be unused before garbage collection may delete it. This protects the image between a
+	// Find or Pull and the start of its container.
 	minUnused = 2 * time.Minute
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
@@ -41,7 +42,8 @@ func (s *Store) Remove(_ context.Context, name string) error {
 	return err
 }
 
-// removeName removes one of several tags and returns nil. Otherwise it removes the image from the index and returns it.
+// removeName removes the named image from the index and returns its record. If name is one of several tags of the image, it
+// removes only that tag and returns nil.
 func (s *Store) removeName(name string) (*record, error) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -161,8 +163,8 @@ func (s *Store) dropLeastRecentlyUsed() *record {
 	return rec
 }
 
-// withSpace calls write. If the disk is full, it deletes all unused images and calls write once more: the space that an image needs
-// is unknown until it is unpacked.
+// withSpace calls write. If the disk is full, it deletes unused images and retries once. It deletes all of them, because the size
+// of an image is unknown until it is unpacked.
 func (s *Store) withSpace(write func() error) error {
 	s.deleteLeftovers()
 	err := write()

@@ -49,10 +49,12 @@ type Store struct {
 	layersDir string
 	registry  *registry.Client
 	changes   chan struct{}
-	// deleteLeftovers deletes the unfinished work of the previous process, once. New leaves that to Run, since it can take long.
+	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only its first call has an effect. It can be
+	// slow, so Run calls it instead of New.
 	deleteLeftovers func()
 
-	// writeMu serializes changes of the index's maps and file. It is taken before mu, which is never held during a flush.
+	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
+	// index is written to disk.
 	writeMu sync.Mutex
 
 	mu    sync.Mutex

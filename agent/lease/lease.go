@@ -61,7 +61,7 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the page on which the slot was assigned.
+	// page is the fence page on which the slot was assigned. It differs from the current page after a replacement.
 	page Page
 }
 
@@ -238,8 +238,8 @@ func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 	}
 }
 
-// trySlot is like Slot but does not wait. If only the deadline is insufficient, it returns a channel that the next
-// acknowledgement closes.
+// trySlot is like Slot but does not wait. If the binding only lacks a late enough deadline, it returns a channel that is closed
+// at the next acknowledgement.
 func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

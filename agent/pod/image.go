@@ -15,7 +15,7 @@ const (
 	reasonInvalidImageName = "InvalidImageName"
 )
 
-// pullErrorShown is how long the status has ErrImagePull before it changes to ImagePullBackOff.
+// pullErrorShown is how long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
 // failoverRecovery is how long restarts count as part of a failover. A pod that has moved often crashes until its dependencies are back.
@@ -23,9 +23,9 @@ const failoverRecovery = 5 * time.Minute
 
 // pull tracks the image pull for a container's next start. It is not persisted, so a restarted agent pulls again without back-off.
 type pull struct {
-	// imageID is set once the image is ready. The start clears it, so every start applies the pull policy.
+	// imageID is set once the image is ready. Starting the container clears it, so that the pull policy applies to every start.
 	imageID string
-	// The next pull begins delay after failedAt. delay is 0 before the first failure.
+	// The next pull starts at failedAt + delay. Before the first failure, delay is 0.
 	failedAt time.Time
 	delay    time.Duration
 	progress string
@@ -36,7 +36,7 @@ func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }
 
-// recovering reports whether the next start ends an outage that muster caused: a failover, the fence or a lost sandbox.
+// recovering reports whether the container's next start is a recovery from a failover, an expired lease or a lost sandbox.
 func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
 		return true

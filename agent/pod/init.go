@@ -115,8 +115,10 @@ func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due [
 	return due
 }
 
-// needsBackoff reports whether back-off applies to the container's next start. It does not apply after a lease expiry, after
-// another container triggered RestartAllContainers, or to a completed init container that runs again in a new sandbox.
+// needsBackoff reports whether back-off applies to the container's next start. It does not apply if:
+//   - the lease expired,
+//   - another container triggered RestartAllContainers, or
+//   - a completed init container runs again in a new sandbox.
 func (c *container) needsBackoff() bool {
 	return c.Instance != nil && !c.expired() && (!c.reset() || c.CausedReset) && (c.role != plainInit || c.Instance.ExitCode != 0)
 }

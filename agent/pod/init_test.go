@@ -25,7 +25,7 @@ func withInit(names ...string) func(*spec.Pod, *spec.Container) {
 	}
 }
 
-// sidecarProbe gives the init container at i a probe.
+// sidecarProbe adds a probe to the init container with index i.
 func sidecarProbe(i int, kind spec.ProbeKind) func(*spec.Pod, *spec.Container) {
 	return func(p *spec.Pod, _ *spec.Container) {
 		donor := onePod(withProbes(kind)).Spec.Containers[0]
@@ -42,7 +42,7 @@ func (w *world) wantActions(t *testing.T, want ...string) {
 	w.actions = nil
 }
 
-// Rules 9.1, 7.3 and 7.7 row 2.
+// Rules 9.1, 7.3 and 7.7 row 2 of docs/probes.md.
 func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "b"), withContainer("log")))
 	w.step()
@@ -76,7 +76,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w.wantActions(t, "start container web")
 }
 
-// Rules 9.4, 7.7 row 1 and 7.8.
+// Rules 9.4, 7.7 row 1 and 7.8 of docs/probes.md.
 func TestFailedInitContainerIsTriedAgainUnlessThePolicyIsNever(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a"), withPolicy(spec.RestartOnFailure)))
 	w.step()
@@ -126,7 +126,7 @@ func idOf(w *world, name string, attempt int) string {
 	return ""
 }
 
-// Rule 9.1 for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
+// Rule 9.1 of docs/probes.md for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
 func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "a"), sidecarProbe(0, spec.Startup)))
 	w.step()
@@ -152,7 +152,7 @@ func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	}
 }
 
-// Rule 9.2.
+// Rule 9.2 of docs/probes.md.
 func TestSidecarIsRestartedWhateverThePolicy(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+"), sidecarProbe(0, spec.Liveness), withPolicy(spec.RestartNever)))
 	w.step()
@@ -173,7 +173,7 @@ func TestSidecarIsRestartedWhateverThePolicy(t *testing.T) {
 	}
 }
 
-// Rules 9.3 and 10.4.
+// Rules 9.3 and 10.4 of docs/probes.md.
 func TestSidecarsStopInReverseOrderAfterRegularContainers(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "z+"), withPolicy(spec.RestartNever)))
 	w.step()

@@ -41,7 +41,7 @@ func (m *Machine) Restarts() Restarts {
 			continue
 		}
 		at := c.killed
-		if at.IsZero() { // the kill predates this agent run
+		if at.IsZero() { // the container was killed before the agent restarted
 			at = c.LivenessKill
 		}
 		if at.After(r.Last) {
@@ -79,7 +79,7 @@ func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	}
 }
 
-// clearDeferrals ends the deferrals that the current Decide has not renewed.
+// clearDeferrals resets the deferral state of each container whose restart was not deferred again in this call of Decide.
 func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
 		if !c.stillDeferred {

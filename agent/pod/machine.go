@@ -92,11 +92,11 @@ type container struct {
 	// stopping is the ID of the instance that is being stopped. deadline is the end of its grace period.
 	stopping string
 	deadline time.Time
-	// deferredSince is when the restart was first deferred. deferralReported is set after the event. stillDeferred is set if the
-	// current Decide has deferred it again.
+	// deferredSince is when the restart was first deferred. deferralReported is set once an event has reported that.
+	// stillDeferred is set if the current call of Decide has deferred the restart again.
 	deferredSince                   time.Time
 	deferralReported, stillDeferred bool
-	// killed is LivenessKill on the monotonic clock. It is zero if the kill predates this agent run.
+	// killed is the time of the last liveness kill, on the monotonic clock. It is zero if the agent has restarted since.
 	killed time.Time
 	// preStopStarted is the ID of the instance whose preStop hook must not run again.
 	preStopStarted string
@@ -107,7 +107,7 @@ type container struct {
 	retry   retry
 	pull    pull
 	due     bool
-	// needsMemory is set from an OOM kill until its memory use has been requested.
+	// needsMemory is set after an OOM kill, until a DetailRequest for the instance's memory use has been made.
 	needsMemory bool
 }
 
@@ -177,8 +177,8 @@ func (m *Machine) Reassigned() {
 	}
 }
 
-// Evict terminates the pod permanently. After its containers have exited, the phase is Failed and the status message is why.
-// Evict does nothing if the pod is already finished, stopped or evicted.
+// Evict terminates the pod permanently. After its containers have exited, the pod has the phase Failed and the given status
+// message. Evict does nothing if the pod is already finished, stopped or evicted.
 func (m *Machine) Evict(why string) {
 	if m.evicted != "" || m.stopped || m.status.Phase.Final() {
 		return
@@ -465,7 +465,7 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 
 // endTime returns when the newest instance exited, on the monotonic clock.
 func (c *container) endTime(now time.Time) time.Time {
-	if c.ended.IsZero() { // the exit predates this agent run
+	if c.ended.IsZero() { // the instance exited before the agent restarted
 		c.ended = now.Add(-max(0, now.Sub(c.Instance.FinishedAt)))
 	}
 	return c.ended
@@ -811,12 +811,12 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready reports whether the container is ready (rule 7.2). After an agent restart, the saved value applies until the probe
-// reaches a verdict. Unlike in rule 11.3, the saved value is the container's rather than the pod's, so clients see no change.
+// ready reports whether the container is ready (rule 7.2). After an agent restart, the container keeps its saved readiness until
+// the probe reaches a verdict, so clients see no change. This differs from rule 11.3, which uses the readiness of the whole pod.
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
-		return c.succeeded() // rule 7.3
+		return c.succeeded() // an init container is ready once it has succeeded (rule 7.3)
 	case !c.running() || !c.started(sc):
 		return false
 	case sc.Readiness == nil:

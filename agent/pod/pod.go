@@ -82,7 +82,8 @@ type ProbeReport struct {
 	Outcome  spec.Outcome
 	// Output is the attempt's output or error message, at most 1 KiB.
 	Output string
-	// Verdict is the current verdict. It is ResultUnknown until the instance has met a threshold under this agent.
+	// Verdict is the current verdict. It is ResultUnknown until this agent process has seen the instance reach a success or
+	// failure threshold.
 	Verdict spec.Result
 }
 
@@ -217,8 +218,8 @@ type Checkpoint struct {
 	FencedSandbox time.Time `json:"FenceOf"`
 	// Evicted and EvictedReason are the status message and reason if the node has terminated the pod.
 	Evicted, EvictedReason string `json:",omitempty"`
-	// MayHaveStarted is set while a start is in flight, and after one with an unknown result.
-	// With restartPolicy Never it must be on disk before StartContainer is carried out.
+	// MayHaveStarted is set while a container is starting, and stays set if the result of the start is unknown. With
+	// restartPolicy Never, it must be saved to disk before StartContainer runs.
 	MayHaveStarted bool `json:",omitempty"`
 	Containers     map[string]ContainerCheckpoint
 }

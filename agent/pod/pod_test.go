@@ -43,7 +43,7 @@ func TestPodComesUpInOrder(t *testing.T) {
 	}
 }
 
-// Rule 8.4, with 7.7 rows 5 to 7.
+// Rule 8.4, with 7.7 rows 5 to 7 of docs/probes.md.
 func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	rules := func(in bool, codes ...int32) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) {
@@ -101,7 +101,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	}
 }
 
-// Rule 7.7 row 3, and 7.8.
+// Rule 7.7 row 3, and 7.8 of docs/probes.md.
 func TestPhaseWithSeveralContainers(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever)))
 	w.hold[pod.StartContainer] = true
@@ -126,7 +126,7 @@ func TestPhaseWithSeveralContainers(t *testing.T) {
 	}
 }
 
-// Rule 8.5.
+// Rule 8.5 of docs/probes.md.
 func TestRestartDelaysDouble(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
@@ -196,7 +196,7 @@ func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	}
 }
 
-// Rules 8.1, 8.2 and 8.3.1, with the texts of section 12.
+// Rules 8.1, 8.2 and 8.3.1 of docs/probes.md, with the texts of section 12.
 func TestProbeKills(t *testing.T) {
 	grace := func(kind spec.ProbeKind, d time.Duration) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) { c.Probe(kind).TerminationGrace = &d }
@@ -295,7 +295,7 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 	}
 }
 
-// Rules 7.1, 7.1.1, 7.2, 7.5 and 5.4.3.
+// Rules 7.1, 7.1.1, 7.2, 7.5 and 5.4.3 of docs/probes.md.
 func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	check := func(when string, started, ready bool) {
@@ -330,7 +330,8 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	}
 }
 
-// Rules 5.5, 5.5.1 and 5.5.2: an unready container gets an extra readiness probe after each change, and otherwise once a minute.
+// Rules 5.5, 5.5.1 and 5.5.2 of docs/probes.md: an unready container gets an extra readiness probe after each change, and
+// otherwise once a minute.
 func TestChangesTriggerReadinessProbe(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Readiness)))
 	w.step()
@@ -358,7 +359,7 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 	}
 }
 
-// Rules 5.1.6, 5.2.7, 10.1, 10.2 and 10.5, and 8.3 row 1.
+// Rules 5.1.6, 5.2.7, 10.1, 10.2 and 10.5, and 8.3 row 1 of docs/probes.md.
 func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -409,7 +410,7 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	}
 }
 
-// Rule 7.8: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
+// Rule 7.8 of docs/probes.md: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
 func TestPhaseAfterAStop(t *testing.T) {
 	for name, tt := range map[string]struct {
 		deleted bool
@@ -634,7 +635,7 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	}
 }
 
-// Rules 11.1, 11.3 and 11.4: clients cannot see an agent restart.
+// Rules 11.1, 11.3 and 11.4 of docs/probes.md: clients cannot see an agent restart.
 func TestAgentRestartChangesNothing(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -768,7 +769,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 	}
 }
 
-// Rule 7.4, and 7.6.
+// Rule 7.4, and 7.6 of docs/probes.md.
 func TestReadinessGates(t *testing.T) {
 	p := onePod(func(p *spec.Pod, _ *spec.Container) { p.Spec.ReadinessGates = []string{"a.example/x", "b.example/y"} })
 	w := newWorld(t, p)
@@ -810,7 +811,7 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	}
 }
 
-// Rules 4.2 and 12.1, with the event messages of section 12.
+// Rules 4.2 and 12.1 of docs/probes.md, with the event messages of section 12.
 func TestProbeEvents(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness)))
 	w.step()

@@ -18,7 +18,7 @@ const (
 	MinGrace = 2 * time.Second
 )
 
-// Backoff is a container's restart back-off. Unlike in the kubelet, it also counts an instance that was just killed, and it
+// Backoff is a container's restart back-off. Unlike the kubelet's, it also applies to an instance that was just killed, and it
 // survives an agent restart.
 type Backoff struct {
 	// Delay is the time between an exit and the next start. It is 0 before the first restart.

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Rules 5.1.4 and 5.2.2: a container's probes are removed only if it will not restart.
+// Rules 5.1.4 and 5.2.2 of docs/probes.md: a container's probes are removed only if it will not restart.
 func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 	for name, tt := range map[string]struct {
 		policy spec.RestartPolicy
@@ -41,7 +41,7 @@ func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 	}
 }
 
-// Rule 7.9.
+// Rule 7.9 of docs/probes.md.
 func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness)))
 	w.step()
@@ -60,7 +60,7 @@ func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	}
 }
 
-// Rule 10.3: unlike in the kubelet, deletion also ends the liveness and startup probes of sidecars.
+// Rule 10.3 of docs/probes.md: unlike in the kubelet, deletion also ends the liveness and startup probes of sidecars.
 func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), sidecarProbe(0, spec.Liveness)))
 	w.step()
@@ -76,7 +76,7 @@ func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 	}
 }
 
-// Rule 7.8.
+// Rule 7.8 of docs/probes.md.
 func TestFinalPhaseNeverChanges(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.term = 0
@@ -93,7 +93,7 @@ func TestFinalPhaseNeverChanges(t *testing.T) {
 	}
 }
 
-// Rule 8.2: unlike the kubelet, muster kills failing containers in parallel.
+// Rule 8.2 of docs/probes.md: unlike the kubelet, muster kills failing containers in parallel.
 func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	both := func(p *spec.Pod, c *spec.Container) { p.Spec.Containers[1].Liveness = c.Liveness }
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness), both))
@@ -106,7 +106,7 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	}
 }
 
-// Rules 10.4 and 8.2: a sidecar's preStop hook runs only when that sidecar is stopped.
+// Rules 10.4 and 8.2 of docs/probes.md: a sidecar's preStop hook runs only when that sidecar is stopped.
 func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), withPreStopOn("side")))
 	w.step()

@@ -31,7 +31,7 @@ type world struct {
 	ids int
 	// fail has the failure to return for the next action of a kind.
 	fail map[pod.ActionKind]pod.Result
-	// hold selects the kinds of action that stay pending. They are collected in held.
+	// hold selects the kinds of action that are not completed immediately. They are collected in w.pending.
 	hold    map[pod.ActionKind]bool
 	pending []pod.Action
 	// term is the exit code after SIGTERM. If it is negative, containers ignore SIGTERM.
@@ -133,7 +133,6 @@ func (w *world) step() pod.Plan {
 	}
 }
 
-// finish executes an action.
 func (w *world) finish(a pod.Action) {
 	w.t.Helper()
 	res, failed := w.fail[a.Kind]

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// touchEvery is how often a stored image is looked up. That counts as a use, which keeps it from garbage collection.
+	// touchEvery is how often each stored image is looked up. A lookup counts as a use, and so prevents garbage collection.
 	touchEvery = time.Minute
 	// The pause after a failed pull doubles from minBackoff to maxBackoff, as for a pod's own image.
 	minBackoff, maxBackoff = 10 * time.Second, 5 * time.Minute

@@ -327,7 +327,7 @@ func (c *conn) finishConnect() stage {
 // selfConnected reports whether the socket is connected to itself. This happens if the kernel picks the unused destination port
 // as the source port.
 func (c *conn) selfConnected() bool {
-	return c.to.Port() >= 1024 && localAddr(c.fd) == c.to // the kernel never picks a lower port
+	return c.to.Port() >= 1024 && localAddr(c.fd) == c.to // the kernel never picks a source port below 1024
 }
 
 // write sends the rest of the request. An error before the first byte is a connect error.
@@ -450,7 +450,7 @@ type poller struct {
 	spare []socket
 	// serving is set while the serve goroutine is running.
 	serving bool
-	// next is no later than the earliest deadline of a pending attempt.
+	// next is a lower bound for the deadlines of all pending attempts.
 	next time.Time
 
 	// The remaining fields are scratch space for the serve goroutine.
@@ -592,7 +592,7 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the attempts that have events, and appends those that are no longer waiting to ended.
+// step advances the attempts that have epoll events. Attempts that stop waiting are appended to the ended slice.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -625,7 +625,7 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 	return ended
 }
 
-// sweep appends the attempts that have timed out or were canceled to ended.
+// sweep finds the attempts that have timed out or were canceled, and appends them to the ended slice.
 func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -282,7 +282,7 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 	port := port32(t)
 	a := New(nil)
-	// create the epoll instance; a failed attempt leaves no spare socket
+	// Make a first attempt to create the epoll instance. The attempt fails, so it leaves no spare socket.
 	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil))
 	none := was
 	none.Cur = 3

@@ -87,9 +87,8 @@ type resumedConn struct {
 	// requestSent is closed after net/http has written the request. Read waits for it, because net/http rejects an earlier
 	// response as unsolicited.
 	requestSent chan struct{}
-	// closed is closed by Close.
-	closed    chan struct{}
-	closeOnce sync.Once
+	closed      chan struct{}
+	closeOnce   sync.Once
 }
 
 func (h *resumedConn) Read(p []byte) (int, error) {
@@ -146,7 +145,7 @@ func (h *resumedConn) opError(op string, err error) error {
 	case errors.As(err, &errno):
 		err = os.NewSyscallError(op, errno)
 	default:
-		return err // io.EOF
+		return err // pass on io.EOF unchanged
 	}
 	return &net.OpError{Op: op, Net: "tcp", Source: h.LocalAddr(), Addr: h.RemoteAddr(), Err: err}
 }
@@ -184,8 +183,8 @@ const (
 	unsupported
 )
 
-// head describes a simple response, which has a Content-Length and a final status that is not a redirect. size is the length of
-// the status line and headers, and length is that of the body.
+// head is the parsed start of a simple HTTP response: one with a Content-Length and a final status that is not a redirect. size
+// counts the bytes of the status line and headers, and length counts those of the body.
 type head struct {
 	size, status, length int
 }

@@ -25,7 +25,8 @@ const (
 	endings
 )
 
-// rawServer responds to every request with text, split into several writes by splits, and then ends the connection as ending specifies.
+// rawServer starts a server that responds to every request with text, and returns its port. splits divides the response into
+// several writes, and ending selects how the connection ends.
 func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -78,7 +79,7 @@ func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 // ephemeral matches the client's source address in an error message.
 var ephemeral = regexp.MustCompile(`(127\.0\.0\.1|\[::1\]):[0-9]+->`)
 
-// enough is a timeout that any responding server meets.
+// enough is a timeout that expires only if the server does not respond at all.
 const enough = 10 * time.Second
 
 // reusing is shared between tests, so that the fast path also runs on reused sockets.

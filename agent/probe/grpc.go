@@ -71,7 +71,8 @@ func connected(ctx context.Context, conn *grpc.ClientConn) bool {
 	for {
 		at := conn.GetState()
 		switch {
-		case at == connectivity.Ready, at == connectivity.Idle && begun: // idle again means closed after connecting; the RPC reports why
+		case at == connectivity.Ready, at == connectivity.Idle && begun:
+			// A return to Idle means that the connection was established and then closed. The RPC will report the reason.
 			return true
 		case at == connectivity.TransientFailure, at == connectivity.Shutdown:
 			return false

@@ -141,7 +141,7 @@ func TestHTTPResponsesAreJudgedByStatus(t *testing.T) {
 	}
 }
 
-// Rules 3.1.1, 3.3.10 and 3.3.11.
+// Rules 3.1.1, 3.3.10 and 3.3.11 of docs/probes.md.
 func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	for name, result := range map[string]string{
 		"before the header":    "",

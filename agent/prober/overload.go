@@ -51,7 +51,7 @@ func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLa
 	return stats, o.active != was
 }
 
-// Late reports whether an attempt counts as late if it starts lag after its due time.
+// Late reports whether an attempt counts as late, given its start delay and the probe's period.
 func Late(lag, period time.Duration) bool { return lag > max(period/lateDivisor, minLate) }
 
 func (o *overload) count(lag, period time.Duration) {

@@ -75,7 +75,8 @@ type Report struct {
 	Instance container.ContainerID
 	Outcome  spec.Outcome
 	Output   string
-	// Verdict is the current verdict. It is ResultUnknown until the instance has met a threshold under this agent.
+	// Verdict is the current verdict. It is ResultUnknown until this agent process has seen the instance reach a success or
+	// failure threshold.
 	Verdict spec.Result
 }
 
@@ -122,14 +123,14 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the scheduled time, from which the period is counted. due is the end of the slot in which the entry is queued.
+	// at is the scheduled time, from which the next period is counted. due is the end of the timing wheel slot in which the probe waits.
 	at, due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
 	errored           string
 	// last is the outcome of the last attempt, or zero before the first.
 	last spec.Outcome
-	// thresholdMet is set once the instance has met a threshold under this agent.
+	// thresholdMet is set once this agent process has seen the instance reach a success or failure threshold.
 	thresholdMet bool
 	reportFirst  bool
 	queued       bool
@@ -177,7 +178,7 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase returns the time from at to the entry's next phase offset. It is less than one period.
+// untilPhase returns the delay from the given time until the probe next reaches its offset (see phaseOf). It is less than one period.
 func (w *entry) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
@@ -288,7 +289,7 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 	}
 }
 
-// queue schedules the entry to run at when, replacing any earlier schedule. Its next period is counted from at.
+// queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
 func (p *Prober) queue(w *entry, at, when moment) {
 	w.at, w.queued = at, true
 	if p.wheel.add(w, when, SlotWidth(w.request.Probe.Period)) {
@@ -327,7 +328,7 @@ func (p *Prober) Run(ctx context.Context) error {
 		case <-timer.C:
 		case <-p.wake:
 		case free <- struct{}{}:
-			<-p.slots // a slot is free; leave it for begin
+			<-p.slots // release the slot again; this case only waits until one is free
 		}
 	}
 }
@@ -350,7 +351,7 @@ func (p *Prober) begin(ctx context.Context, w *entry) bool {
 		case probe.Pending:
 			return true
 		}
-		r.lateness() // stop the watch; the worker starts a new one
+		r.lateness() // stop measuring stalls; the worker starts a new measurement
 		p.wg.Done()
 	}
 	p.dispatch(r)
@@ -399,7 +400,7 @@ type run struct {
 	ctx     context.Context
 	entry   *entry
 	request *probe.Request
-	// began is the start of the current attempt, lag is how late the run started, and made counts the finished attempts.
+	// began is when the current attempt started. lag is how late the run started. made is the number of finished attempts.
 	began time.Time
 	lag   time.Duration
 	made  int
@@ -414,7 +415,7 @@ func (r *run) watch() {
 	}
 }
 
-// lateness stops measuring and returns how long the process was stalled since watch.
+// lateness ends the measurement that run.watch started, and returns how long the process was stalled during it.
 func (r *run) lateness() time.Duration {
 	if r.p.cfg.Late != nil {
 		return r.p.cfg.Late(r.began)

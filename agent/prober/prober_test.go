@@ -38,7 +38,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for d in a synctest bubble. set adds the targets.
+// probing runs a prober for the duration d in a synctest bubble. The set callback adds the probes.
 func probing(
 	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder),
 ) *recorder {
@@ -168,7 +168,7 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 	}
 }
 
-// Rules 5.1.2, 5.3.1 and 5.3.3. For 5.1.2 and 5.3.3, muster deliberately differs from the kubelet.
+// Rules 5.1.2, 5.3.1 and 5.3.3 of docs/probes.md. muster deliberately differs from the kubelet in 5.1.2 and 5.3.3.
 func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -235,7 +235,7 @@ func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 	}
 }
 
-// Rule 11.4 for the spread of first attempts.
+// Rule 11.4 of docs/probes.md: first attempts are spread over the period after an agent restart.
 func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 	most := 0
 	var mu sync.Mutex
@@ -285,7 +285,7 @@ func TestConcurrentAttemptsAreLimited(t *testing.T) {
 	}
 }
 
-// Rules 4.1, 4.2 and 4.3.
+// Rules 4.1, 4.2 and 4.3 of docs/probes.md.
 func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 	n := 0 // needs no lock, because attempts of one probe never overlap
 	r := probing(t, 15*time.Second, func(context.Context, *probe.Request) probe.Result {
@@ -307,7 +307,7 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 for triggers.
+// Rule 5.1.3 of docs/probes.md, as it applies to triggered attempts.
 func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -339,7 +339,7 @@ func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
 	}
 }
 
-// Rule 5.1.4.
+// Rule 5.1.4 of docs/probes.md.
 func TestRemovedProbeStopsRunning(t *testing.T) {
 	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -356,7 +356,7 @@ func TestRemovedProbeStopsRunning(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3, and section 6.
+// Rule 5.1.3, and section 6 of docs/probes.md.
 func TestSlowProbeBlocksNoOther(t *testing.T) {
 	slow, quick := Target{}, Target{}
 	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *probe.Request) probe.Result {
@@ -378,7 +378,7 @@ func TestSlowProbeBlocksNoOther(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3: missed periods are dropped, like the ticks of a time.Ticker.
+// Rule 5.1.3 of docs/probes.md: missed periods are dropped, like the ticks of a time.Ticker.
 func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {

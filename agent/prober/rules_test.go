@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Rule 3.2.6.
+// Rule 3.2.6 of docs/probes.md.
 func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 	cut, over := false, false
 	r := probing(t, 5*time.Second, func(ctx context.Context, _ *probe.Request) probe.Result {
@@ -31,7 +31,7 @@ func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 	}
 }
 
-// Rule 5.1.5.
+// Rule 5.1.5 of docs/probes.md.
 func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	n := 0
 	r := probing(t, 15*time.Second, func(context.Context, *probe.Request) probe.Result {
@@ -46,7 +46,7 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13: a run counts once regardless of retries, and an errored run does not count.
+// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: a run counts once regardless of retries, and an errored run does not count.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
@@ -68,7 +68,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	}
 }
 
-// Rules 5.5.3, and 5.2.8 and 5.2.9 for a trigger.
+// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/probes.md, as they apply to triggered attempts.
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Target{}, Target{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -91,7 +91,7 @@ func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	}
 }
 
-// Rule 5.6.1.
+// Rule 5.6.1 of docs/probes.md.
 func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	n := 0
 	r := probing(t, 95*time.Second, func(context.Context, *probe.Request) probe.Result {
@@ -121,7 +121,7 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	}
 }
 
-// Rule 5.3.2: the kubelet truncates the start time to seconds, so its delay can end early. muster does not.
+// Rule 5.3.2 of docs/probes.md: the kubelet truncates the start time to seconds, so its delay can end early. muster does not.
 func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	target := Target{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -135,7 +135,7 @@ func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3: triggers during an attempt merge into one more attempt after it.
+// Rule 5.1.3 of docs/probes.md: triggers during an attempt merge into one more attempt after it.
 func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {

@@ -33,12 +33,12 @@ type watch struct {
 	m     *stallMonitor
 	timer *time.Timer
 
-	// The following fields are guarded by m.mu. The watch joins the monitor at begun + after.
+	// The following fields are guarded by m.mu. The watch registers with the stall monitor at the time w.begun + w.after.
 	begun  time.Time
 	after  time.Duration
 	joined bool
 	done   bool
-	// before is the monitor's sum when the watch joined. own is the delay of the watch's own timer.
+	// before is the monitor's total delay when the watch registered. own is how late the watch's timer fired.
 	before, own time.Duration
 }
 
@@ -59,7 +59,7 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w.done || w.joined { // a leftover timer of the previous attempt may have joined this one early
+	if w.done || w.joined { // the previous attempt's timer may already have registered this watch
 		return
 	}
 	now := time.Now()

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// runStalled runs a prober for d in a synctest bubble, with stalls simulated by late. It returns the reports and their times.
+// runStalled runs a prober for the duration d in a synctest bubble. The late callback simulates stalls. It returns the reports
+// and their times.
 func runStalled(
 	t *testing.T, d time.Duration, target Target, attempt func(context.Context, *probe.Request) probe.Result,
 	late func(began time.Time) time.Duration,
@@ -69,7 +70,7 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 
 func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 	n := 0
-	// Two of three attempts time out while the agent is late.
+	// Two out of three attempts time out while the agent is stalled.
 	attempt := func(ctx context.Context, q *probe.Request) probe.Result {
 		if n++; n%3 == 0 {
 			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}

@@ -31,8 +31,8 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add rounds at up to a multiple of width, sets r.due to that time and queues the entry there. It reports whether that created a
-// new earliest slot.
+// add queues the row in the slot that contains the given time, and sets r.due to the slot's end, a multiple of width. It reports
+// whether it created a new earliest slot.
 func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {
 		w.slots = map[moment][]*entry{}

@@ -18,7 +18,7 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session < r.session {
 		return
 	}
-	if set.Session > r.session { // this session can restart fenced pods, so no other is needed
+	if set.Session > r.session { // a new session can restart fenced pods, so drop any request to reconnect
 		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
@@ -30,7 +30,7 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			for _, o := range r.pods { // stop older epochs of this pod, and do not spare an older pod of the same name
+			for _, o := range r.pods { // stop the pod's older epochs, and older pods with its name despite SpareOthers
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true
 				}
@@ -73,17 +73,19 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		r.deps.Log.Error("assignment refused: too many containers",
 			"pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "max", container.MaxContainers)
 		return nil
-	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting(): // do not rerun it; only a stop needs an entry, to report Stopped
+	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():
+		// Do not rerun a finished pod. It needs an entry only if it must be reported as stopped.
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
 		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "max", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// After a complete listing, a pod without an entry has no sandbox. Before that, wait for the next listing.
+		// If the runtime has been listed completely, a pod without an entry is known to have no sandbox. Otherwise wait for the
+		// next listing.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
-			wake.Notify(r.listNow) // a listing in progress is too old
+			wake.Notify(r.listNow) // a listing that has already started may miss the pod
 		}
 	}
 	if pe.machine == nil { // a new pod or a former orphan
@@ -103,7 +105,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		pe.fenced = false
 	}
 	if pe.stopped {
-		r.queueStatusLocked(pe) // stopping is final, so report it again
+		r.queueStatusLocked(pe) // a stopped pod never restarts, so report its status again
 	}
 	return pe
 }

@@ -27,7 +27,7 @@ const (
 	minListGap   = 20 * time.Millisecond
 	// retryInterval is the pause before a blocked pod or a failed state write is tried again.
 	retryInterval = time.Second
-	// resyncInterval is how long a pod must be idle before a listing syncs it even though nothing has changed.
+	// resyncInterval is the time after which an unchanged pod is synced again, at the next listing of the runtime.
 	resyncInterval = 4 * time.Second
 	// minRecheck is the minimum delay of a timed sync, which prevents busy loops.
 	minRecheck = 10 * time.Millisecond
@@ -108,7 +108,7 @@ type Deps struct {
 	// PublishPorts forwards host ports to a pod until its address is released. It fails if another pod uses one of them. If it is
 	// nil, pods with host ports are refused.
 	PublishPorts func(uid string, ports []spec.Port) error
-	// Lease is optional. Without it, fenced pods are refused.
+	// Lease is the node's lease. If it is nil, fenced pods are refused.
 	Lease   Lease
 	Prober  Prober
 	Reports *Reports

@@ -92,7 +92,8 @@ func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec
 
 func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name) }
 
-// variables adds the variables that $(NAME) can refer to. Later ones win: service links, envFrom, muster's own, env.
+// variables adds the environment variables that $(NAME) can refer to. In increasing order of precedence, they come from service
+// links, envFrom, muster itself and env.
 func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, env *environment) ([]string, error) {
 	env.add(r.serviceLinks(p, ref)...)
 	skipped, err := r.envFrom(p, sc, env)
@@ -277,8 +278,8 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	return &expanded
 }
 
-// LocalEnvironment returns base plus the container's variables, for running a probe outside a pod. field resolves fieldRefs.
-// missing lists the variables that were omitted because they are reserved or field cannot resolve them.
+// LocalEnvironment returns base plus the container's variables, for running a probe outside a pod. The field callback resolves
+// each fieldRef. Variables that are reserved or cannot be resolved are omitted and listed in missing.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

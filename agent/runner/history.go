@@ -14,7 +14,7 @@ import (
 
 // Limits for the details in a container's history.
 const (
-	// keptAttempts is how many recent probe attempts are searched for those of the killed instance.
+	// keptAttempts is how many recent probe attempts are searched when building the termination record of a killed instance.
 	keptAttempts = 32
 	// logLines and logBytes limit the log excerpt.
 	logLines = 5

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels the instance's running hook, which is
-// either postStart or the preStop of a stop with a longer grace period.
+// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels any hook that the instance is still
+// running. That can be the postStart hook, or the preStop hook of an earlier stop with a longer grace period.
 func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if end := pe.hooks[a.ID]; end != nil {
 		end()

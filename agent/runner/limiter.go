@@ -16,7 +16,7 @@ type limiterState struct {
 	on bool
 	// releasedAt is when the agent allowed one restart without a coordinator. It is zero otherwise.
 	releasedAt time.Time
-	// sent is the last report, and sentRestart the time of the restart in it. Both are valid if everSent is set.
+	// sent is the last report that was sent, and sentRestart is the restart time in that report. Both are valid only if everSent is set.
 	sent        spec.RestartReport
 	sentRestart time.Time
 	everSent    bool
@@ -141,7 +141,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		pe.limiter.savedRestart = s.Last
 		r.saveLocked(pe)
 		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
-			pe.limiter.releasedAt = time.Time{} // the release is used up
+			pe.limiter.releasedAt = time.Time{} // a release allows only one restart
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
@@ -149,8 +149,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport returns the pod's report without Ago, the time of its last restart, and whether either has changed since it was
-// last sent.
+// restartReport returns the pod's restart report and the time of its last restart. changed is true if either differs from the
+// last values sent. The report's Ago field is left unset.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{

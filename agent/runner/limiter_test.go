@@ -138,7 +138,7 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 		starts(5, "no second pod is released")
 		b.settle(time.Minute)
 		starts(6, "the next is released 10 minutes later")
-		// The release covered only one restart, so the next failure of b is deferred.
+		// The agent released only one restart, so the next restart of pod "b" is deferred again.
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")

@@ -20,7 +20,8 @@ import (
 const (
 	// urgentPullTimeout limits how long a failover waits for the registry if the node already has the image.
 	urgentPullTimeout = 500 * time.Millisecond
-	// A pull's progress is first reported after progressFirst, then in the status every progressEvery. Each report is a write to the store.
+	// A pull's progress is first reported after progressFirst, and then at intervals of progressEvery. Each report causes a write
+	// to etcd.
 	progressFirst, progressEvery = time.Second, 5 * time.Second
 	// imagePoll is how often a container in back-off checks the local store and its pull secrets.
 	imagePoll = time.Second
@@ -40,7 +41,7 @@ type puller struct {
 	stored bool
 }
 
-// pullLocked starts a PullImage action. It has no time limit and takes no start slot.
+// pullLocked starts a PullImage action. A pull has no time limit and does not count towards maxStarts.
 func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if cancel := pe.pulls[a.Container]; cancel != nil {
 		cancel() // the previous attempt may still be in awaitChange
@@ -76,7 +77,7 @@ func (p *puller) event(kind, reason, format string, args ...any) {
 	p.r.event(p.entry, p.sc.Name, kind, reason, fmt.Sprintf(format, args...))
 }
 
-// ensure applies the pull policy.
+// ensure returns the container's image, and pulls it first if the pull policy requires that.
 func (p *puller) ensure(ctx context.Context, urgent bool) (container.Image, error) {
 	ref, policy := p.sc.Image, p.sc.PullPolicy()
 	var missing []string
@@ -126,8 +127,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress updates the waiting message until done is closed. Only the 1st, 4th, 16th … report is also an event, since a pod has a
-// small budget of events.
+// reportProgress updates the container's waiting message until done is closed. A pod's events are rate-limited, so only updates
+// 1, 4, 16 and so on also record an event.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {

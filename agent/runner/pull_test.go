@@ -92,7 +92,8 @@ func (b *fixture) run(p *spec.Pod) {
 	b.fullSync(1, fast(p, 1))
 }
 
-// wantAfter waits for d and checks each container of pod "a". want has its waiting reason or, if it is not waiting, its image ID.
+// wantAfter waits for d and checks the containers of pod "a". For each container, want lists the waiting reason, or the image ID
+// if the container is not waiting.
 func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)

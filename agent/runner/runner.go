@@ -32,7 +32,7 @@ type Runner struct {
 	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
 	configs      configs
-	// listedOnce is closed when complete is set.
+	// listedOnce is closed after the first complete listing of the runtime.
 	listedOnce chan struct{}
 
 	mu   sync.Mutex
@@ -68,14 +68,16 @@ type podEntry struct {
 	spared bool
 
 	seen pod.Observed
-	// minListing is the first listing that reflects the last action. stale means that seen is unusable until that listing arrives.
+	// minListing is the number of the first runtime listing that reflects the pod's last action. Until that listing arrives,
+	// stale is set and the observed state must not be used.
 	minListing uint64
 	stale      bool
 
 	status spec.PodStatus
-	// stopped is set by the state machine. durable means that this is saved on disk, so it may be reported.
+	// stopped means that the pod has stopped permanently. durable means that the stop is saved on disk and may be reported.
 	stopped, durable bool
-	// fenced means that the pod's lease expired during session fencedIn. Only a later session can restart the pod.
+	// fenced means that the pod's lease has expired. fencedIn is the session in which that happened. Only a later session can
+	// restart the pod.
 	fenced   bool
 	fencedIn int64
 	slot     int
@@ -91,7 +93,7 @@ type podEntry struct {
 	nextCostCheck time.Time
 	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
-	// links are the service links of the last start.
+	// links are the Service environment variables from the last start of a container.
 	links []string
 	// pulls and images have the cancel function and the result of each container's latest pull.
 	pulls  map[string]context.CancelFunc
@@ -279,7 +281,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
-		// Skip unchanged pods, because one pod's change triggers a listing of possibly hundreds.
+		// Skip unchanged pods. A change in any pod triggers a listing of all pods, and there may be hundreds.
 		if changed || pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval {
 			r.syncLocked(pe)
 		}

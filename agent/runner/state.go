@@ -198,8 +198,9 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	}
 }
 
-// erase deletes the record of a stopped pod that never ran, and reports whether the file is gone. It is the fallback for a full
-// disk. It is safe because an agent needs a record or an assignment to start a pod, and the assignment keeps requesting the stop.
+// erase deletes the record of a stopped pod that never ran, and reports whether the file is gone. It is used if the disk is too
+// full to save the stop. The pod still cannot start: without a record the agent relies on the assignment, which keeps requesting
+// the stop.
 func (r *Runner) erase(ref container.PodRef) bool {
 	_ = atomicfile.Remove(r.statePath(ref)) // fails on a read-only disk even if the file does not exist
 	_, err := os.Lstat(r.statePath(ref))

@@ -91,7 +91,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
-		if r.pods[pe.ref] != pe && !pe.durable { // a forgotten pod must still report that it has stopped
+		if r.pods[pe.ref] != pe && !pe.durable { // skip a deleted entry, unless it must still report its stop
 			continue
 		}
 		pe.unacked++
@@ -104,8 +104,8 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked handles the coordinator's reply to statuses. committed lists the stored ones. notYours lists bindings that do not belong
-// to this node; their pods are stopped unless they are spared.
+// Acked handles the coordinator's reply to statuses. committed lists the bindings whose status was stored. notYours lists
+// bindings that do not belong to this node. Their pods are stopped, unless Assignments.SpareOthers applies.
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -198,8 +198,8 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	}, body...), nil
 }
 
-// compareArg emits a check of one argument that falls through on a match, and otherwise skips the next skip instructions. An
-// unknown operator is an error, because ignoring it would allow too much.
+// compareArg emits a check of one system call argument. On a mismatch it jumps over the given number of instructions. An unknown
+// operator is an error, because ignoring it would allow too much.
 func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	high, low := uint32(a.Value>>32), uint32(a.Value)
 	over, after := uint8(skip), uint8(skip+2)

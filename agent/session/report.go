@@ -37,7 +37,7 @@ func (o *connection) report(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		for wake.Wait(ctx, o.deps.Results.changed) {
-			// Verdicts do not wait for the next renewal.
+			// Send verdicts now instead of waiting for the next lease renewal.
 			if batch := o.batch(true); batch != nil {
 				if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Results{Results: batch}}); err != nil {
 					return err

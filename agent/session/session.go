@@ -38,9 +38,10 @@ import (
 )
 
 const (
-	// welcomeTimeout limits the wait for Welcome, and fullSyncTimeout the following wait for the full sync. The first is long
-	// because a coordinator admits a reconnecting fleet in batches, and a retry would go to the back of the queue. gRPC
-	// keepalives detect a dead coordinator sooner.
+	// welcomeTimeout limits the wait for Welcome, and fullSyncTimeout limits the wait for the full sync after it.
+	//
+	// welcomeTimeout is long because a coordinator admits reconnecting agents in batches, and a retry would go to the back of the
+	// queue. gRPC keepalives detect a dead coordinator sooner.
 	welcomeTimeout, fullSyncTimeout = time.Minute, 15 * time.Second
 	// minRetry and maxRetry limit the back-off between attempts to open a session.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
@@ -268,7 +269,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
-		// List the pods only now. A list from before Welcome could predate this coordinator's start.
+		// List the local pods only after Welcome. An earlier list could be from before this coordinator started.
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
 			return false, recvError(stream, err)
@@ -357,7 +358,7 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 			return gctx.Err()
 		}
 		g.Go(func() error { return o.report(gctx) })
-		// Watch Reopen only now, because the full sync restarts the pods that were fenced earlier.
+		// Handle requests for a new session only after the full sync, which already restarts the pods whose lease expired earlier.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()

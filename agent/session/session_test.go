@@ -59,7 +59,7 @@ type world struct {
 	renewed  []time.Time
 	answers  map[uint64][]*agentv1.AnswerRequest
 	answered map[uint64]error
-	// unwanted is closed to simulate clients that leave.
+	// unwanted is closed to simulate clients that disconnect before the response is complete.
 	unwanted chan struct{}
 	// stuck keeps the coordinator from reading its Connect streams.
 	stuck bool
@@ -87,7 +87,7 @@ type world struct {
 	// input is sent at the start of each Interact stream.
 	input []*agentv1.InteractResponse
 	usage Usage
-	// attempts feeds Follow.
+	// attempts supplies the probe attempts that the fake Follow delivers.
 	attempts chan spec.ProbeAttempt
 	// unfollowed is closed when Follow returns.
 	unfollowed chan struct{}

@@ -56,7 +56,7 @@ func runExecServer() int {
 	// Without a PID namespace the kernel does not kill the container, so do it here. The init is killed last, so that orphans
 	// remain its descendants and can be found.
 	init := os.Getppid()
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // otherwise the init has exited
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // the group differs if the init has exited
 		unix.Kill(init, unix.SIGSTOP)
 		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
 		unix.Kill(init, unix.SIGKILL)

@@ -107,7 +107,7 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	return h, nil
 }
 
-// outermost returns the topmost hidden directory that contains the path pods, or that path itself if there is none.
+// outermost returns the topmost hidden directory that contains the given path, or the path itself if there is none.
 func (h *hider) outermost(pods string) string {
 	for _, d := range h.dirs {
 		if within(pods, d.path) {

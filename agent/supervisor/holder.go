@@ -52,7 +52,7 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// The holder has to run only in a shared namespace, where it must reap orphans.
+	// In a shared PID namespace, the holder must run to reap orphans. Otherwise it can stay stopped under ptrace.
 	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
@@ -63,7 +63,7 @@ func (h *holder) open(self []string, shared bool) (err error) {
 
 // startHolder starts a process that keeps new namespaces alive, and that dies with the calling thread. With sys.Ptrace the
 // process stops before its first instruction, which saves the time and memory of a Go runtime. Without it, or if tracing is
-// forbidden, the process runs until the descriptor life is closed.
+// forbidden, the process runs until the returned descriptor is closed.
 func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {

@@ -23,7 +23,7 @@ import (
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// The init executes the calls in confine and then forks. Its child executes those in command.
+	// confine lists the system calls that the init makes before it forks. command lists those that its child makes.
 	confine, command syscallList
 	// commandIsInit swaps the roles after the fork. PID 1 executes the command, and its child only starts the exec server.
 	commandIsInit bool

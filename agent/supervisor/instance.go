@@ -33,7 +33,7 @@ type instance struct {
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// unreaped waits for the setup and the init to be reaped. streams waits for the goroutines that read the pipes.
+	// unreaped counts the setup and init processes until they are reaped. streams counts the goroutines that read the pipes.
 	unreaped, streams sync.WaitGroup
 	pipes             [2]*os.File
 	stopSignal        syscall.Signal
@@ -48,7 +48,7 @@ type instance struct {
 	main           int // PID of the command; may have been reused
 	killed         bool
 	status         exitStatus
-	statusReported bool // status is the command's, as reported by the init
+	statusReported bool // the init has reported the command's exit status
 	stopRequested  bool
 	stored         bool
 }
@@ -159,7 +159,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// fork starts the setup. It runs on the main thread, which becomes the parent of the init too.
+// fork starts the container's setup process. It runs on the main thread, which also becomes the parent of the container's init.
 func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
 	users, err := p.userNamespaces(cfg)
@@ -229,7 +229,7 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 4 { // forked, main, started, exited; the limit stops a container from flooding the socket
+	for i := range 4 { // at most four packets are expected; the limit stops a container from flooding the socket
 		packet, err := readControl(conn, buf)
 		if err != nil {
 			return

@@ -51,7 +51,7 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // preferred, because this mount may cover the pods directory
+		scratch = privateTmp // prefer /tmp, because mounting it may hide the pods directory
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
@@ -192,7 +192,8 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
 // resolveTarget resolves the symlinks in a mount target. It ignores symlinks below another mount's target, because that mount
-// will cover them. It adds the results for the clean path and its parents to cache, which must contain the root.
+// will cover them. The path must be clean. Results for the path and its parents are added to cache, which must already contain
+// "/".
 func resolveTarget(path string, all []Mount, cache map[string]string) string {
 	if resolved, ok := cache[path]; ok {
 		return resolved
@@ -343,7 +344,7 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	}
 	parent, inTmp := privateTmp, below(path, privateTmp)
 	if !inTmp {
-		// Shadow the deepest ancestor that exists.
+		// Find the deepest existing ancestor. It will be covered with a writable copy (see shadowDir).
 		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
 			parent = filepath.Dir(parent)
 		}

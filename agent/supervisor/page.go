@@ -117,7 +117,7 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns an upper bound for the deadline that the slot's supervisor has armed, or 0 if it has armed none.
+// Armed returns an upper bound for the deadline of the slot's kill timer, or 0 if the supervisor has not set the timer.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
@@ -131,7 +131,7 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish records the deadline that is about to be armed. Only the slot's supervisor may call it.
+// publish records the deadline for which the kill timer is about to be set. Only the slot's supervisor may call it.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }

@@ -40,8 +40,8 @@ type pod struct {
 	dir   string
 	rec   PodRecord
 	fence *podFence // nil for a pod that is not fenced
-	// forks carries functions to run on the main thread. The parent death signal fires when the forking thread exits, so inits
-	// must be forked from a thread that never does.
+	// forks carries functions to run on the main thread. Containers must be forked there because that thread never exits, and the
+	// parent death signal fires when the forking thread exits.
 	forks chan func()
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
@@ -202,7 +202,7 @@ func (p *pod) orphans() iter.Seq[int] {
 		above[p.holder.pid] = true
 	}
 	for _, in := range p.newest {
-		if in.starting { // its init may not be in children yet
+		if in.starting { // the instance's init may not be in p.children yet
 			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
 		}
 	}
@@ -238,7 +238,6 @@ func (p *pod) changedLocked() {
 	}
 }
 
-// accept accepts and serves connections from the agent.
 func (p *pod) accept(l *net.UnixListener) {
 	for {
 		c, err := l.AcceptUnix()

@@ -127,7 +127,7 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is a value of State.Changes from which on State includes this instance. It is set only in the response to Start.
+	// Change is set only in the response to Start. A State whose Changes is at least this value includes the start.
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string

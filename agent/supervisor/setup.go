@@ -83,7 +83,7 @@ func (c *initConfig) planStart(plan *initPlan) {
 		// the command could change, as "tini -p" does.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
-	} else { // the init outlives the supervisor, until its exec server has killed the container's processes
+	} else { // the init must outlive the supervisor, so that the exec server can find and kill its descendants
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
@@ -130,8 +130,8 @@ func (c *initConfig) chownOutput(child *syscallList) {
 	}
 }
 
-// isolate sets the hostname and creates the mounts. Mounting /proc is left to the child, because only the child is in the
-// container's PID namespace.
+// isolate sets the hostname and creates the mounts. The forked child mounts /proc, because only the child is in the container's
+// PID namespace.
 func (c *initConfig) isolate(child *syscallList) error {
 	if err := os.Chdir("/"); err != nil {
 		return err

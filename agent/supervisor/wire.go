@@ -71,7 +71,6 @@ func newError(code int, text string) *Error { return &Error{Code: code, Text: te
 // errFrame means that a frame is too large or cannot be decoded.
 var errFrame = errors.New("malformed message")
 
-// frame is a received message.
 type frame struct {
 	version, kind byte
 	body          []byte

@@ -74,7 +74,7 @@ type Incarnation struct {
 	Directory, Machine string
 }
 
-// Same reports whether l and m are the same incarnation. If so, an agent of m knows all pods that were started under l.
+// Same reports whether l and m are the same incarnation. If so, an agent running as m knows all pods that were started under l.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
@@ -101,7 +101,7 @@ type Record struct {
 	// Session and Incarnation identify the agent's session.
 	Session int64
 	Incarnation
-	// TTL is an upper bound for the duration of every acknowledgement in this session.
+	// TTL is an upper bound for the lease duration that any acknowledgement in this session has granted.
 	TTL time.Duration
 	// Remaining is how long a reader must wait after first seeing the sealed record before the lease counts as expired.
 	Remaining time.Duration

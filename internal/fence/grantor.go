@@ -19,9 +19,9 @@ type Grantor struct {
 
 	rec      Record
 	revision int64
-	// missing is set if the record was deleted from the store after revision.
+	// missing is set if the record has been deleted from the store since it was last observed.
 	missing bool
-	// open is set while renewals of rec's session are acknowledged.
+	// open is set while the grantor acknowledges renewals for the session in rec.
 	open bool
 	// received is when the last Hello or renewal of rec's session arrived.
 	received time.Duration
@@ -46,7 +46,8 @@ func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, star
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
 
-// Record returns the last observed record and the revision that the next write must compare. The revision is 0 if the record is missing.
+// Record returns the last observed record, and the revision to use in the next compare-and-swap. The revision is 0 if the record
+// is missing.
 func (g *Grantor) Record() (Record, int64) {
 	if g.missing {
 		return g.rec, 0
@@ -54,8 +55,8 @@ func (g *Grantor) Record() (Record, int64) {
 	return g.rec, g.revision
 }
 
-// Missing records that the lease is gone from the store, for example because an operator deleted it. The last observed record
-// still determines when the lease expires.
+// Missing notes that the lease was deleted from the store, for example by an operator. The last observed record still determines
+// when the lease expires.
 func (g *Grantor) Missing() { g.missing = true }
 
 // Received returns when the last Hello or renewal arrived. ok is false if this process has received neither.
@@ -68,7 +69,7 @@ func (g *Grantor) margin() time.Duration {
 	return Margin(g.rec.TTL)
 }
 
-// expiry returns the time by which every deadline of the record's session has passed.
+// expiry returns the time by which all pod deadlines granted in the lease's session have passed.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":
@@ -114,8 +115,8 @@ func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
 	return g.rec.EndedBy(next) && now-max(g.start, g.received) >= MinRebootTime
 }
 
-// Opened records that the result of Admit was written at revision. received is when the Hello arrived. If a newer record has
-// already been observed, Opened returns false and the session stays closed.
+// Opened must be called after the record from Admit has been written at revision. received is when the Hello arrived. If a newer
+// record has already been observed, Opened returns false and the session stays closed.
 func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
 	if revision < g.revision {
 		return false
@@ -161,8 +162,8 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 	return min(g.ttl, g.rec.TTL), nil
 }
 
-// LowerTTL returns a record that restores the configured TTL. longest is the time that the agent reports until its latest
-// deadline. LowerTTL returns false if the TTL is not raised, or if the longer TTL is still needed.
+// LowerTTL returns a record that restores the configured TTL. longest is the time left until the node's latest pod deadline, as
+// reported by the agent. LowerTTL returns false if the TTL was not raised, or if the longer TTL is still needed.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
@@ -212,7 +213,7 @@ func (g *Grantor) CancelExtension() (Record, bool) {
 	return next, true
 }
 
-// Written records that the result of LowerTTL, Extend or Seal was written at revision.
+// Written must be called after the record from LowerTTL, Extend or Seal has been written at revision.
 func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision < g.revision {
 		return

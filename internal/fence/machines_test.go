@@ -114,7 +114,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		name    string
 		stored  Incarnation
 		next    Incarnation
-		renewed time.Duration // age of the last renewal, or 0 if none since the coordinator started 3 s ago
+		renewed time.Duration // age of the last renewal; 0 if none arrived in the coordinator's 3 s of uptime
 		want    error
 	}{
 		{"the same incarnation", here, here, time.Second, nil},
@@ -473,7 +473,7 @@ func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	}
 }
 
-// For any sequence of deadlines, the armed deadline never exceeds the published value or the page's current deadline.
+// For any sequence of deadlines, the kill timer is never set later than the published deadline or the fence page's current deadline.
 func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)

@@ -192,7 +192,6 @@ func (r *run) close(n *modelNode, session int64) {
 	r.w.step(&agent.process, r.w.latency(), func() { agent.closeSession(session) })
 }
 
-// renew handles a renewal.
 func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longest time.Duration) {
 	c, o := r.conns[n.id], r.grantors[n.id]
 	if c == nil || c.n != n || c.session != session {

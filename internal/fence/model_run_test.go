@@ -54,7 +54,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 	} {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
-			// All of these bugs break safety, so only a second running instance counts as detection.
+			// Each of these bugs breaks safety, so it counts as detected only if two instances of the pod run at the same time.
 			caught := func(seed uint64) bool {
 				verdict, _, _ := play(seed, b, false)
 				if !strings.HasSuffix(verdict, "execute") {

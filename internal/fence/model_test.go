@@ -127,7 +127,7 @@ type process struct {
 	risk        float64 // raises the probability of being suspended before a step
 }
 
-// modelFaults lists the probability of each fault. The values are chosen randomly for each history.
+// modelFaults lists the probability of each fault. The values are chosen randomly for each simulation.
 type modelFaults struct {
 	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
 	lag                                                                                                            time.Duration
@@ -181,8 +181,8 @@ func (w *world) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
 }
 
-// step schedules do to run in process p after d. The call is delayed while p or its machine is suspended, and dropped if p is
-// dead. Each step may randomly suspend p first.
+// step schedules a function to run in process p after the delay d. The call is postponed while p or its machine is suspended, and
+// dropped if p is dead. Each step may randomly suspend p first.
 func (w *world) step(p *process, d time.Duration, do func()) {
 	var try func()
 	try = func() {
@@ -274,7 +274,7 @@ func (w *world) feed() {
 	})
 }
 
-// checkSafety fails the history if two instances of the pod are running.
+// checkSafety fails the simulation if two instances of the pod are running.
 func (w *world) checkSafety() {
 	first := ""
 	for _, n := range w.nodes {
@@ -305,7 +305,7 @@ func (w *world) running() bool {
 	return false
 }
 
-// play simulates one history. verdict describes the violated property, or is empty on success.
+// play runs one simulation with the given seed. verdict describes the violated property, or is empty on success.
 func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps int) {
 	w := newWorld(seed, b, keep)
 	for len(w.q) > 0 && w.failed == "" {

@@ -12,7 +12,8 @@ type Sealer struct {
 	// reopened lists the times at which a new session cancelled a seal, oldest first.
 	reopened []time.Duration
 
-	// avoidUntil is the end of LastChoice. It is kept here because a new session clears Record.Quarantined.
+	// avoidUntil is when placement stops avoiding the node after a quarantine. It is kept here because a new session clears
+	// Record.Quarantined.
 	avoidUntil time.Duration
 	// inheritWait is a bug that tests inject.
 	inheritWait bool
@@ -37,11 +38,11 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	s.rec, s.revision = rec, revision
 }
 
-// Missing records that the lease is gone from the store, for example because an operator deleted it. Seal then recreates it from
-// the last observed record.
+// Missing notes that the lease was deleted from the store, for example by an operator. Seal then recreates it from the last
+// observed record.
 func (s *Sealer) Missing() { s.revision = 0 }
 
-// Seal returns a Sealing record and the revision that its write must compare. ok is false if the lease is not open.
+// Seal returns a record in the state Sealing, and the revision to use in its compare-and-swap. ok is false if the lease is not open.
 func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	if s.rec.State != Open {
 		return Record{}, 0, false

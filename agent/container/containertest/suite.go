@@ -673,7 +673,7 @@ func usage(t *testing.T, s *suite) {
 	first := s.until(t, busy.ID, func(u container.Usage) bool { return u.MemoryBytes >= 32<<20 })
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
-	// The busy loop uses at most one core. The tolerance covers the init and the 10 ms clock ticks.
+	// The busy loop uses at most one core. The tolerance allows for the init process's CPU time and for rounding to 10 ms clock ticks.
 	if took := last.At.Sub(first.At); last.CPU-first.CPU > took+100*time.Millisecond {
 		t.Errorf("%v of CPU time within %v", last.CPU-first.CPU, took)
 	}

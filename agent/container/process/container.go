@@ -118,7 +118,7 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 		if len(c.AddCapabilities) > 0 {
 			return fmt.Errorf("capabilities.add: this agent is not root: %w", container.ErrUnsupported)
 		}
-		return nil // there are none to drop
+		return nil // the container has no capabilities to drop
 	}
 	bounding := r.boundingSet(c)
 	cfg.DropCapabilities = ^uint64(bounding)

@@ -24,7 +24,7 @@ const killLead = fence.KillLead
 // longLease is long enough for a test's setup, even if the machine stalls for several seconds.
 const longLease = 8 * time.Second
 
-// fenced returns a fixture with a guard. Its pod has slot 3, and a lease that expires after left.
+// fenced returns a fixture with a guard. Its pod has fence slot 3, and a lease that expires after the given duration.
 func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*fixture, *guard.Client) {
 	t.Helper()
 	dir := t.TempDir()

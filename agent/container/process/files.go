@@ -49,8 +49,9 @@ const (
 	shmSize = 64 << 20
 )
 
-// shmMount returns the mount for /dev/shm, if one is needed. If the pod has no private /dev/shm, host commands use the host's,
-// and images do so only with hostIPC. A host command gets no mount if it would cover the data directory.
+// shmMount returns the mount for /dev/shm, if one is needed. It prefers the pod's private /dev/shm. The fallback is the host's
+// /dev/shm, which a container with an image gets only with hostIPC. A host command gets no mount that would hide the data
+// directory.
 func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):

@@ -163,7 +163,7 @@ func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail con
 		}
 	}
 	if s.in != nil && cmd.Stdin != nil {
-		go s.feed(cmd.Stdin) // not waited for, because only the caller can interrupt the Read
+		go s.feed(cmd.Stdin) // do not wait for this goroutine: only the caller can interrupt its Read
 	}
 	for i, to := range []io.Writer{cmd.Stdout, cmd.Stderr}[:len(s.outs)] {
 		out.Go(func() {

@@ -133,7 +133,7 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 // SupervisorArgv returns the command that starts supervisors and the guard. It installs the embedded supervisor binary in
 // dataDir/bin, which must not be mounted noexec, and removes other versions that are no longer running.
 //
-// If no binary is embedded, it returns own, such as {"/path/muster", "pod-supervisor"}, and a note for the user.
+// If no binary is embedded, it returns a note for the user and the fallback command, such as {"/path/muster", "pod-supervisor"}.
 func SupervisorArgv(dataDir string, own []string) (argv []string, note string, err error) {
 	if len(embedded.Binary) == 0 {
 		return own, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil

@@ -28,7 +28,7 @@ type fixture struct {
 	dir string
 	// shape, if not nil, modifies the configuration of the fixture's pods.
 	shape func(*container.PodConfig)
-	// image is the ID of the image that its containers run; empty for none.
+	// image is the ID of the image that the fixture's containers run, or empty for host commands.
 	image string
 }
 

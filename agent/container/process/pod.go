@@ -33,11 +33,11 @@ type pod struct {
 	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
 	cached        []supervisor.ContainerRecord
 	cachedChange  int64  // State.Changes of the cached state
-	latestChange  int64  // the highest change known to have happened
+	latestChange  int64  // the highest known value of State.Changes
 	invalidations uint64 // counts how often the cache was invalidated
 	refreshed     uint64 // the value of invalidations when the last refresh started
 	watched       bool
-	// seenRunning is when the supervisor was last checked and was not suspended.
+	// seenRunning is the time of the last check that found the supervisor not suspended.
 	seenRunning time.Time
 
 	dead       bool
@@ -45,8 +45,8 @@ type pod struct {
 	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
 	releases   map[string]func()                 // releases each container's image
 	messages   map[string]terminationMessage     // by container
-	// removing is a lock that is held while the pod's processes are killed. It is a channel so that waiters can give up, since
-	// killing may never finish.
+	// removing is a lock that is held while the pod's processes are killed. Killing may never finish, so the lock is a channel,
+	// which lets waiters give up.
 	removing chan struct{}
 	writing  sync.Mutex // serializes WriteFiles
 }

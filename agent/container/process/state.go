@@ -22,7 +22,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	var wg sync.WaitGroup
 	for i, p := range all {
 		if !p.isReady() {
-			silent[i] = true // still being created
+			silent[i] = true // the pod is still being created
 			continue
 		}
 		if p.err != nil {
@@ -176,7 +176,7 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the cache as stale until it includes the given change. Older supervisors report change 0, which forces a refresh.
+// expectChange marks the cache as stale until its State.Changes reaches change. Older supervisors report 0, which forces a refresh.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

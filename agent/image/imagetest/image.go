@@ -29,7 +29,8 @@ type Config = v1.Config
 
 // File is an entry of a layer.
 type File struct {
-	// Name is "dir/" for a directory, "name -> target" for a symbolic link, "name => target" for a hard link, else a regular file.
+	// Name also selects the file type: "dir/" is a directory, "name -> target" a symbolic link, and "name => target" a hard link.
+	// Any other name is a regular file.
 	Name, Content string
 	// Mode defaults to 0644 for a regular file, and to 0755 otherwise.
 	Mode     int64
@@ -90,8 +91,8 @@ func Image(t testing.TB, config Config, layers ...v1.Layer) v1.Image {
 	return img
 }
 
-// BusyBox returns an image with BusyBoxFiles, /tmp, and the users root, app (1000, also in group staff, 50) and nobody (65534).
-// The extra files, if any, are a second layer.
+// BusyBox returns an image that contains BusyBoxFiles and /tmp. Its users are "root", "app" (UID 1000) and "nobody" (UID 65534).
+// "app" is also in the group "staff" (GID 50). Any extra files form a second layer.
 func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 	t.Helper()
 	layers := []v1.Layer{Layer(t, append(BusyBoxFiles(t),

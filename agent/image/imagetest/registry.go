@@ -19,7 +19,7 @@ import (
 type Registry struct {
 	// Host is "127.0.0.1:PORT".
 	Host string
-	// Backend serves the content without the password, the hook and the request log.
+	// Backend serves the registry's content directly, bypassing authentication, the hook and the request log.
 	Backend http.Handler
 
 	mu             sync.Mutex
@@ -28,7 +28,8 @@ type Registry struct {
 	requests       []string
 }
 
-// Hook sees each request first, and reports whether it has answered it. It may block until the request's context ends.
+// Hook intercepts each request to the registry, and reports whether it has sent a response. It may block until the request's
+// context ends.
 type Hook func(http.ResponseWriter, *http.Request) (handled bool)
 
 // NewRegistry starts an empty registry that needs no password.

@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// maxSecrets limits the matching credentials of a pod that one pull tries at one server.
+// maxSecrets limits how many of a pod's credentials a pull tries on each server.
 const maxSecrets = 32
 
 // Config has a node's registry settings. All are optional.
@@ -35,7 +35,7 @@ type Config struct {
 	StallTimeout time.Duration
 }
 
-// Client is safe for concurrent use.
+// Client connects to image registries and their mirrors. It is safe for concurrent use.
 type Client struct {
 	cfg   Config
 	proxy func(*url.URL) (*url.URL, error)
@@ -105,9 +105,10 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls pull with each server and each matching credential until a call succeeds. version is the tag or digest to request.
-// Mirrors come before the registry; the pod's secrets come before the node's credentials and anonymous access. syscall.ENOSPC ends
-// the attempts. The error has the failure of each server.
+// Try calls pull with each server and each matching credential until a call succeeds. It passes the tag or digest to request as
+// version. Mirrors are tried before the registry, and the pod's secrets before the node's credentials and anonymous access.
+//
+// Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
 func (c *Client) Try(
 	ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error,
 ) error {
@@ -190,7 +191,7 @@ func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
 		if !ok || status.code >= http.StatusInternalServerError {
 			return err
 		}
-		// "Not found" with a valid credential explains more than "unauthorized" with another.
+		// Prefer any other error to "unauthorized". For example, "not found" with a valid credential is more helpful to the user.
 		if refusal == nil || isUnauthorized(refusal) && !isUnauthorized(err) {
 			refusal = err
 		}

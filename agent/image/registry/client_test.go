@@ -70,7 +70,7 @@ func secret(host, password string) container.DockerConfig {
 	return imagetest.DockerConfig(host, "ann", password)
 }
 
-// expect reads the manifest of app:1 twice in one session. The content, or else the error, must contain want.
+// expect reads the manifest of app:1 twice in one session. It checks that want appears in the manifest or, on failure, in the error.
 func expect(t *testing.T, cfg Config, host, want string, secrets ...container.DockerConfig) {
 	t.Helper()
 	c, err := New(cfg)

@@ -48,7 +48,7 @@ type hostsFile struct {
 type hostSettings struct {
 	Capabilities []string
 	CA           oneOrMany[string]
-	// Client has pairs of certificate and key, or single files with both.
+	// Client lists TLS client certificates. Each entry is either a certificate file and a key file, or one file that contains both.
 	Client       oneOrMany[any]
 	Header       map[string]oneOrMany[string]
 	SkipVerify   bool   `toml:"skip_verify"`
@@ -130,7 +130,8 @@ func (c *Client) readHostDir(dir, host string) ([]endpoint, error) {
 	return append(endpoints, server), nil
 }
 
-// readDockerCerts reads Docker's layout of a host's directory: NAME.crt is a CA, NAME.cert with NAME.key a client certificate.
+// readDockerCerts reads a registry's certificates from a directory in Docker's layout. NAME.crt is a CA certificate. NAME.cert
+// and NAME.key are a client certificate and its key.
 func readDockerCerts(dir string) (s hostSettings, err error) {
 	entries, err := os.ReadDir(dir)
 	for _, entry := range entries {

@@ -49,7 +49,7 @@ func (k keyring) lookup(host, repository string) keyring {
 	for _, c := range k {
 		patternHost, prefix, _ := strings.Cut(c.pattern, "/")
 		pattern := url.URL{Host: patternHost}
-		// With slashes for dots, a wildcard stays within one label.
+		// Replace dots with slashes, so that a wildcard in path.Match matches only one DNS label.
 		match, _ := path.Match(strings.ReplaceAll(pattern.Hostname(), ".", "/"), strings.ReplaceAll(target.Hostname(), ".", "/"))
 		if match && pattern.Port() == target.Port() && strings.HasPrefix(repository, prefix) && !slices.Contains(found, c) {
 			found = append(found, c)
@@ -112,7 +112,7 @@ var (
 	authKeys = strings.Fields("auth username password identitytoken registrytoken email serveraddress")
 )
 
-// readAuthFile reads the node's config.json. Unlike a pull secret, it must have known keys only.
+// readAuthFile reads the node's Docker config.json. Unknown keys are an error here, although they are allowed in pull secrets.
 func readAuthFile(file string) (ring keyring, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil {

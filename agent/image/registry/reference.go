@@ -36,7 +36,7 @@ func ParseReference(s string) (Reference, error) {
 // Repository returns the name without tag and digest.
 func (r Reference) Repository() string { return r.Host + "/" + r.Path }
 
-// String returns the form of spec.NormalizeImage.
+// String returns the full reference, in the same format as spec.NormalizeImage.
 func (r Reference) String() string {
 	if r.Digest != "" {
 		return r.Repository() + "@" + r.Digest

@@ -132,7 +132,7 @@ func (s *Session) send(ctx context.Context, method string, u *url.URL) (*http.Re
 	return resp, err
 }
 
-// lacksTLS reports whether a failed HTTPS request may have met a server that only has plain HTTP.
+// lacksTLS reports whether the error of an HTTPS request suggests that the server supports only plain HTTP.
 func lacksTLS(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
@@ -212,8 +212,8 @@ func bearerChallenge(header http.Header) map[string]string {
 }
 
 func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.AuthConfig, challenge map[string]string) (string, error) {
-	// The library refuses a token service at a private address, except at the host and port that it is given. A registry in a
-	// private network often has its token service on another port or machine.
+	// go-containerregistry refuses a token service at a private address unless it has the registry's host and port. Registries in
+	// private networks often run that service elsewhere, so pass the service's host in place of the registry's.
 	trusted := server.Host
 	if realm, err := url.Parse(challenge["realm"]); err == nil && (isLoopback(server) || isPrivate(server) && isPrivate(realm)) {
 		trusted = realm.Host
@@ -268,7 +268,7 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// timedBody runs the stall timer during each read.
+// timedBody is a response body that applies the stall timeout to each read.
 type timedBody struct {
 	body    io.ReadCloser
 	timer   *time.Timer

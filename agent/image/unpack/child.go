@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// childName is the child's only argument.
+	// childName is the only command-line argument of the child process that unpacks layers.
 	childName = "muster-image-unpack"
 	// maxAccountsBytes limits /etc/passwd and /etc/group, which the agent reads at each start of a container.
 	maxAccountsBytes = 1 << 20
@@ -62,7 +62,8 @@ func serve() (resp response, err error) {
 	return resp, err
 }
 
-// createDirs creates a layer's directories. The root inherits owner and mode, because overlayfs shows those of the top layer.
+// createDirs creates a layer's directories. The layer's root gets the owner and mode of the layer below, because overlayfs takes
+// these attributes from the top layer.
 func createDirs(layer *Layer, lower []string) error {
 	root := unix.Stat_t{Mode: 0o755}
 	if len(lower) > 0 {

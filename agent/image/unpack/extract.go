@@ -31,7 +31,7 @@ type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added has the tar type of each path that this layer wrote, and of its parents. Whiteouts apply to lower layers only.
+	// added maps each path that this layer wrote, and its parents, to the tar type. Whiteouts must not delete these paths.
 	added     map[string]byte
 	pathBytes int
 	// dirTimes are set at the end, because each new entry changes its directory's time.
@@ -110,7 +110,7 @@ func (e *extractor) markAdded(name string, kind byte) {
 	}
 }
 
-// resolveDir returns the path of a directory without symbolic links. It creates missing directories, also behind a dangling link.
+// resolveDir resolves all symbolic links in a directory's path. It creates missing directories, including the target of a dangling link.
 func (e *extractor) resolveDir(name string) (string, error) {
 	dir := "/"
 	for links := 0; name != ""; {
@@ -155,9 +155,9 @@ func (e *extractor) mkdir(name string) error {
 	return os.Mkdir(name, 0o755)
 }
 
-// create fails with EEXIST, before it reads any content, if the name exists.
+// create creates the file for a tar entry. If the name exists, it fails with EEXIST without reading any content.
 func (e *extractor) create(name string, h *tar.Header, content io.Reader) error {
-	if err := e.space.add(256); err != nil { // the inode
+	if err := e.space.add(256); err != nil { // count the space for the inode
 		return err
 	}
 	switch h.Typeflag {

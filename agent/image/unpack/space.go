@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 )
 
-// Images leave a tenth of the disk to logs, volumes and the agent's state. These constants cap that reserve on large disks.
+// Images may not use the last 10% of the disk, which is reserved for logs, volumes and the agent's state. These constants cap
+// that reserve on large disks.
 const (
 	maxReserveBytes  = 2 << 30
 	maxReserveInodes = 50_000
@@ -37,7 +38,7 @@ type SpaceGuard struct {
 	total, nextCheck int64
 }
 
-// Write counts p without storing it. Put the guard before the file in an io.MultiWriter.
+// Write counts p without storing it. In an io.MultiWriter, list the SpaceGuard before the file.
 func (g *SpaceGuard) Write(p []byte) (int, error) { return len(p), g.add(int64(len(p))) }
 
 func (g *SpaceGuard) add(bytes int64) error {

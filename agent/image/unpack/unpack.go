@@ -17,7 +17,7 @@ import (
 	"syscall"
 )
 
-// Blob is a part of an open file. Its users don't move the file's offset, so they can share it.
+// Blob is a section of an open file. Reading it does not move the file's offset, so several readers can share the file.
 type Blob struct {
 	File         *os.File `json:"-"`
 	Offset, Size int64
@@ -50,14 +50,16 @@ type response struct {
 	DiskFull      bool
 }
 
-// Apply unpacks a layer on top of the lower ones, and returns an estimate of its disk space. All names are entries of dir; lower has
-// the top layer first. Apply does not flush the files to disk. A full disk is reported as syscall.ENOSPC.
+// Apply unpacks a layer on top of the lower layers, and returns an estimate of its disk space. Layer names are relative to dir,
+// and the lower layers are listed from top to bottom. Apply does not flush the files to disk. A full disk is reported as
+// syscall.ENOSPC.
 func Apply(ctx context.Context, dir string, lower []string, layer Layer) (sizeBytes int64, err error) {
 	resp, err := runChild(ctx, dir, request{Lower: lower, Layer: &layer}, layer.Blob.File)
 	return resp.SizeBytes, err
 }
 
-// ReadAccounts returns /etc/passwd and /etc/group of the image with these layers. A missing file is empty; one above 1 MiB is an error.
+// ReadAccounts returns /etc/passwd and /etc/group of the image with these layers. It returns "" for a missing file, and fails if
+// a file exceeds 1 MiB.
 func ReadAccounts(ctx context.Context, dir string, layers []string) (passwd, group string, err error) {
 	resp, err := runChild(ctx, dir, request{Lower: layers})
 	return string(resp.Passwd), string(resp.Group), err
@@ -87,7 +89,7 @@ func runChild(ctx context.Context, dir string, req request, files ...*os.File) (
 		return resp, ctx.Err()
 	}
 	if err != nil {
-		// Not wrapped: clone reports a limit on namespaces as ENOSPC.
+		// Do not wrap the error. clone(2) returns ENOSPC if there are too many namespaces, which callers would mistake for a full disk.
 		return resp, fmt.Errorf("run %s in new namespaces: %s %.200s", childName, err.Error(), stderr.Bytes())
 	}
 	if err := json.Unmarshal(output, &resp); err != nil {

@@ -235,7 +235,7 @@ func (k *kernel) clean(n names) error {
 		}
 	}
 	if failed != nil {
-		return failed // keep the bridge, because the next attempt finds the rest through its alias
+		return failed // keep the bridge: the next attempt needs its alias to find the remaining objects
 	}
 	for _, l := range s.links {
 		_, pod := parseAlias(l.alias)

@@ -31,7 +31,8 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// A host port is removed only together with its pod. A flow to a pod that still exists must belong to a Service's node port.
+	// No host port matches. The flow is stale only if its pod is gone, because a flow to an existing pod belongs to a Service's
+	// node port.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 

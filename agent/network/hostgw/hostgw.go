@@ -94,7 +94,7 @@ type Network struct {
 	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel            *kernel
 	links             map[string]alias     // pods' links by name; nil before the first reconcile
-	unclaimed         map[string]time.Time // since when each link's address has been unallocated
+	unclaimed         map[string]time.Time // the time at which each link's address was first seen unallocated
 	ports             []portMapping        // host ports at the last reconcile
 	stale             bool                 // stale flows may exist; initially true, as an earlier agent may have left some
 	warnedNoConntrack bool

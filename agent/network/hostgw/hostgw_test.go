@@ -177,7 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a concurrent pod start. It calls other after the first Pods call that is made without the network's lock.
+// racingAddresses simulates a concurrent pod start. It runs a callback after the first call of Pods that does not hold the
+// network's lock.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network

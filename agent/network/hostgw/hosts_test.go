@@ -105,7 +105,6 @@ func (s *namespace) route(cidr, via string) {
 	}
 }
 
-// do runs f in the namespace.
 func (s *namespace) do(f func() error) error { return network.InNamespace(s.ns, f) }
 
 // serveTCP runs a TCP server that replies with the client's IP address, until the test ends.
@@ -337,7 +336,7 @@ func eventually(t *testing.T, within time.Duration, f func() error) time.Duratio
 	}
 }
 
-// reaches returns a check that s can connect to the address to, and that the server sees the source address from.
+// reaches returns a function that connects from s to a server, and checks which source address the server sees.
 func reaches(s *namespace, to, from string) func() error {
 	return func() error {
 		got, err := s.queryTCP(to)
@@ -608,8 +607,8 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a check that the sender's packets no longer reach p. The pod replies in order, so after a direct request has
-// returned, any reply to the sender has been sent.
+// misses returns a function that checks that the sender's packets no longer reach p. The function also queries the pod directly.
+// The pod replies in order, so any reply to the sender is sent before that query returns.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
@@ -1007,7 +1006,6 @@ func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
 	expect(target, nil)
 }
 
-// desired returns the state that reconciliation aims for.
 func (h *host) desired() *desired {
 	h.net.kernelMu.Lock()
 	defer h.net.kernelMu.Unlock()

@@ -152,7 +152,7 @@ type rules struct {
 	inside []span
 	// ports is sorted by comparePorts.
 	ports []portMapping
-	// attached is the sorted content of attachedSet.
+	// attached lists the addresses of the pods on the bridge, sorted.
 	attached []netip.Addr
 }
 
@@ -187,7 +187,7 @@ type desired struct {
 	ports []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
-	// attached is the sorted content of attachedSet.
+	// attached lists the addresses of the pods on the bridge, sorted.
 	attached []netip.Addr
 }
 

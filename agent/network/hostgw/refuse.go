@@ -21,7 +21,8 @@ const attachedSet = "attached"
 // ICMP numbers from RFC 792.
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
-// refuseRules returns the rules that reject packets for unused addresses in own. TCP gets a reset, because ICMP is rate-limited.
+// refuseRules returns the rules that reject packets for unused addresses in the node's pod CIDR. TCP clients get a reset, because
+// ICMP errors are rate-limited.
 func refuseRules(own netip.Prefix, attached *nftables.Set) (tcp, other []expr.Any) {
 	unused := append(nft.InNet(nft.Destination, own, expr.CmpOpEq),
 		nft.Address(nft.Destination, nft.Register),

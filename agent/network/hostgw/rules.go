@@ -132,7 +132,7 @@ func (r *tableClient) set(name string, want *rules) error {
 
 func writeTable(c *nft.Conn, name string, want *rules) error {
 	t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: name}
-	c.AddTable(t) // deleting a missing table would fail
+	c.AddTable(t) // add the table first, because deleting a missing table would fail
 	c.DelTable(t)
 	c.AddTable(t)
 	// Set the IDs explicitly, because the library's ID counter is not safe for concurrent use.
@@ -167,14 +167,14 @@ func writeTable(c *nft.Conn, name string, want *rules) error {
 			Table: t, Chain: chain, Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, tags[tag]),
 		})
 	}
-	// fib daddr type local dnat to meta l4proto . th dport map @ports
+	// Forward host ports to pods. In nft syntax: fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
 	add(0, chains[0], nft.ToThisNode, dnat)
 	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.
 	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
 	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
 	add(2, chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
-	// ip saddr OWN ip daddr != @inside masquerade
+	// Masquerade pod traffic that leaves the cluster. In nft syntax: ip saddr POD_CIDR ip daddr != @inside masquerade
 	add(3, chains[2], nft.InNet(nft.Source, own, expr.CmpOpEq), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true},

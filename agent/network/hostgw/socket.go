@@ -108,7 +108,7 @@ func (s *socket) do(all ...request) error {
 		for _, a := range answers {
 			at := int(int32(a.Header.Seq - first))
 			if a.Header.Type != unix.NLMSG_ERROR || len(a.Data) < 4 || at < 0 || at >= len(all) {
-				continue // such as a late reply to an earlier batch
+				continue // skip unrelated messages, such as a late reply to an earlier batch
 			}
 			if errno := -int32(binary.NativeEndian.Uint32(a.Data)); errno != 0 && failed == nil && !all[at].optional {
 				failed = fmt.Errorf("%s: %w", all[at].op, unix.Errno(errno))

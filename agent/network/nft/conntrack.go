@@ -13,11 +13,12 @@ import (
 
 // This file works around two limitations of google/nftables v0.3.0 with "ct original". See findings/nftables-ct-direction.sh.
 
-// OriginalDestination loads a connection's destination address from before its translation. Write it with Conn.Writer.
+// OriginalDestination loads the destination address that a connection had before NAT. Rules that use it must be written with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}
 
-// Writer returns a connection for transactions only. It encodes OriginalDestination as the nft tool does, with NFT_CT_DST_IP.
-// The library can't write that key with a direction, and its test hook is the only access to outgoing messages.
+// Writer returns a connection that can only write transactions. It encodes OriginalDestination with the key NFT_CT_DST_IP, as the
+// nft tool does. google/nftables cannot combine that key with a conntrack direction, so Writer patches the outgoing messages
+// through the library's test hook.
 func (c *Conn) Writer() *nftables.Conn {
 	key := func(k uint32) []byte {
 		attr, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_CT_KEY, Data: binaryutil.BigEndian.PutUint32(k)}})
@@ -39,7 +40,8 @@ func (c *Conn) Writer() *nftables.Conn {
 	}}
 }
 
-// RawRules returns the rules of an IPv4 chain without decoding them: GetRules fails on a direction. A missing chain has none.
+// RawRules returns the undecoded rules of an IPv4 chain, or no rules if the chain is missing. It replaces the library's GetRules,
+// which cannot decode rules that use OriginalDestination.
 func (c *Conn) RawRules(table, chain string) ([]netlink.Message, error) {
 	attrs := netlink.NewAttributeEncoder()
 	attrs.String(unix.NFTA_RULE_TABLE, table)

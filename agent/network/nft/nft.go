@@ -71,7 +71,7 @@ var (
 		&expr.Fib{Register: Register, FlagDADDR: true, ResultADDRTYPE: true},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
 	}
-	// Translated matches connections whose destination was translated: IPS_DST_NAT of the kernel.
+	// Translated matches connections whose destination was changed by DNAT (conntrack status IPS_DST_NAT).
 	Translated = []expr.Any{
 		&expr.Ct{Register: Register, Key: expr.CtKeySTATUS},
 		Mask(binaryutil.NativeEndian.PutUint32(1<<5), make([]byte, 4)),

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// numbered returns a Service with one TCP port and four endpoints on loopback. shift replaces one of them.
+// numbered returns the i-th test Service, with one TCP port and four endpoints on loopback. Increasing shift by one replaces one
+// endpoint.
 func numbered(i, shift int) *spec.ServiceRoute {
 	var endpoints []*machine
 	for n := range 4 {
@@ -49,7 +50,7 @@ func withKubeProxy(b *testing.B, n int) *agent {
 	return a
 }
 
-// BenchmarkConnect reports the median time of connect(2), which includes the handshake. The cases take turns.
+// BenchmarkConnect reports the median time of connect(2), which includes the handshake. The measurements of the cases are interleaved.
 func BenchmarkConnect(b *testing.B) {
 	type side struct {
 		name, to           string

@@ -103,7 +103,7 @@ func (m *machine) up(name string) netlink.Link {
 	return l
 }
 
-// serve answers every byte on TCP and UDP port 8080 of ip with "SERVER CLIENT", their addresses.
+// serve runs TCP and UDP servers on port 8080 of ip. They reply to every byte with the addresses of the server and the client.
 func (m *machine) serve(ip string) *machine {
 	reply := func(from net.Addr) []byte { return []byte(ip + " " + strings.Split(from.String(), ":")[0]) }
 	m.do(func() {
@@ -152,7 +152,7 @@ func (m *machine) dial(protocol, to string) (c net.Conn, err error) {
 	return c, err
 }
 
-// open returns a connection that has carried a request.
+// open connects, completes one request, and returns the open connection.
 func (m *machine) open(protocol, to string) net.Conn {
 	m.t.Helper()
 	c, err := m.dial(protocol, to)
@@ -246,7 +246,7 @@ func run(t testing.TB, f func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// send passes Services, named by their addresses, to the proxy.
+// send passes Services to the proxy. It uses each Service's cluster IP as its name.
 func (a *agent) send(services ...*spec.ServiceRoute) {
 	u := spec.ServiceUpdate{Full: !a.model.cidr.IsValid(), CIDR: a.cidr, Services: map[spec.ObjectName]*spec.ServiceRoute{}}
 	for _, s := range services {

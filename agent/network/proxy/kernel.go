@@ -38,7 +38,7 @@ func (o owner) table() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
 }
 
-// socket is an abstract address that one of the cluster's agents binds to show that the table is in use.
+// socket returns the address of an abstract Unix socket. One of the cluster's agents binds it to show that the table is in use.
 func (o owner) socket() *net.UnixAddr {
 	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
 }
@@ -89,7 +89,7 @@ func (k *kernel) close() {
 
 // comment returns a rule comment with a checksum of the rule. It lets an agent detect rules from another version or service CIDR.
 func comment(r rule) []byte {
-	text, _ := json.Marshal(r) // expressions are plain data
+	text, _ := json.Marshal(r) // cannot fail, because expressions are plain data
 	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)))
 }
 
@@ -233,7 +233,7 @@ func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	if k.ip.RouteReplace(r) == nil {
 		return nil
 	}
-	r.Src = nil // an advertised address may belong to a NAT gateway
+	r.Src = nil // retry without the source address, which may belong to a NAT gateway
 	return k.ip.RouteReplace(r)
 }
 

@@ -14,9 +14,10 @@ import (
 
 // Node ports are open on every address of the node, so their frontends have one of these placeholders as the address.
 var (
-	// anyClient is the frontend that every node port has.
+	// anyClient is the placeholder address of a node port's default frontend.
 	anyClient = netip.IPv4Unspecified()
-	// externalClient overrides anyClient for clients outside the node, and has the node's own endpoints only.
+	// externalClient is the placeholder address of a frontend with only this node's endpoints. For clients outside the node, it
+	// takes precedence over anyClient.
 	externalClient = anyClient.Next()
 )
 
@@ -69,7 +70,7 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 	return out
 }
 
-// element is an entry of a set or map, in the kernel's encoding. The value of a verdict is the name of its chain.
+// element is an entry of an nftables set or map, in the kernel's encoding. In a verdict map, value is the name of the target chain.
 type element struct{ set, key, value string }
 
 // delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.

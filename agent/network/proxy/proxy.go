@@ -30,7 +30,8 @@ import (
 const (
 	// auditInterval is how often the proxy checks for and repairs changes by other programs.
 	auditInterval = 2 * time.Second
-	// retryAfter is the pause after a failure. In that time an agent also catches up with others that share its table.
+	// retryAfter is the pause after a failure. If agents share the table, it also gives this agent time to receive the updates
+	// that the others have already applied.
 	retryAfter = 100 * time.Millisecond
 	// maxFailures is the number of consecutive failed audits after which the whole table is replaced. If that fails too, the
 	// error is reported.
@@ -43,11 +44,11 @@ type Config struct {
 	Cluster, Node string
 	// Address returns the node's address.
 	Address func() netip.Addr
-	// IsPod reports whether an address is in the pod network. It is nil on a node without one.
+	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
-	// Report is called with the reason when the rules can't be written, and with spec.ServiceProxyReady when they can again.
+	// Report receives the reason when the rules can't be written, and spec.ServiceProxyReady when writing works again.
 	Report func(status string)
 }
 
@@ -69,8 +70,8 @@ type Proxy struct {
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
 	sum       checksum
-	dirty     bool              // the table lacks an update
-	unswept   map[frontend]bool // changed frontends with UDP, affinity or unreachable pods
+	dirty     bool              // an update has not been written to the table yet
+	unswept   map[frontend]bool // changed frontends that may have stale flows or affinity records
 	failures  int
 	status    string
 }
@@ -110,7 +111,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 				continue
 			}
 			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
-				due = time.After(retryAfter) // another agent may be ahead: don't undo its work
+				due = time.After(retryAfter) // wait, because another agent may have written a newer update
 				continue
 			}
 		case <-due:
@@ -119,7 +120,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 }
 
-// idle reports whether the node needs no table. Without a pod network the machine stays untouched until there is a Service.
+// idle reports whether the node needs no nftables table. A node without a pod network needs one only while a Service exists.
 func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
 
 // merge applies an update to the desired state and returns the changes to the table. sweep is true if flows or affinity records
@@ -183,7 +184,6 @@ func (p *Proxy) applyPending() bool {
 	return !sweep || p.sweep() == nil
 }
 
-// hasChecksum reports whether the table has this checksum.
 func (p *Proxy) hasChecksum(sum checksum) bool {
 	has := delta{}
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
@@ -216,7 +216,7 @@ func (p *Proxy) audit() (err error) {
 	if err == nil && !p.idle() {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
-	// This repeats the sweep of applyPending, which misses packets that were passing the rules at that moment.
+	// Delete stale flows again. The sweep in applyPending misses flows whose first packet was being processed during the update.
 	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}
@@ -276,7 +276,8 @@ func (p *Proxy) finish(err error) time.Duration {
 	return auditInterval
 }
 
-// Clean removes a cluster's rules and route from a network namespace; empty means the process's own.
+// Clean removes a cluster's rules and route from the network namespace at the path netNS, or from the current namespace if netNS
+// is empty.
 func Clean(cluster, netNS string) error {
 	k, err := openKernel(netNS, ownerOf(cluster))
 	if errors.Is(err, unix.EPROTONOSUPPORT) {

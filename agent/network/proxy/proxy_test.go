@@ -36,7 +36,7 @@ func withAndWithoutBridgeFilter(t *testing.T, test func(*testing.T, *cluster)) {
 func (m *machine) mustBeRefused(to string) {
 	m.t.Helper()
 	for _, protocol := range protocols {
-		// The kernel fails a local sender's rejected datagram with EPERM.
+		// If the rules reject a datagram from a local sender, the send fails with EPERM.
 		if a := m.ask(protocol, to); !errors.Is(a.err, syscall.ECONNREFUSED) && (protocol == "tcp" || !errors.Is(a.err, syscall.EPERM)) {
 			m.t.Errorf("%s from %s to %s: %v, want a refusal", protocol, m.ip, to, a)
 		}
@@ -326,7 +326,7 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// Only the bounds from n upwards can choose the last endpoint.
+		// A random index can select the last of n endpoints only if its upper bound is at least n.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

@@ -34,7 +34,8 @@ const (
 
 var (
 	loopbackNet = netip.MustParsePrefix("127.0.0.0/8")
-	// loopbackNodes are the addresses with node ports on loopback. The rest of loopbackNet belongs to pods and other programs.
+	// loopbackNodes is the range of loopback addresses on which node ports are open. The rest of loopbackNet belongs to pods and
+	// other programs.
 	loopbackNodes = netip.MustParsePrefix("127.0.0.0/24")
 )
 
@@ -61,7 +62,7 @@ func setsOf(t *nftables.Table) map[string]*nftables.Set {
 
 type rule = []expr.Any
 
-// chain is a NAT chain, so only the first packet of a connection passes it. hook is nil for the target of a jump.
+// chain is an nftables NAT chain, which sees only the first packet of each connection. hook is nil if the chain is reached by a jump.
 type chain struct {
 	name  string
 	hook  *nftables.ChainHook
@@ -70,19 +71,20 @@ type chain struct {
 
 var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
-	// dialed loads the destination as a frontend. originallyDialed does the same after the destination was translated.
+	// dialed loads the packet's destination address, protocol and port, which form a frontend's key. originallyDialed loads the
+	// values from before DNAT.
 	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort is like the rule load, but replaces the loaded address with a placeholder.
+// nodePort returns a copy of the given rule that replaces the loaded address with a node port's placeholder address.
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
 
 func jump(name string) rule { return rule{&expr.Verdict{Kind: expr.VerdictJump, Chain: name}} }
 
-// chainsOf returns the chains, each after those that it jumps to. They do not depend on the Services.
+// chainsOf returns the table's chains, ordered so that jump targets come first. The chains do not depend on the Services.
 func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	and := slices.Concat[rule]
 	exists := rule{&expr.Lookup{SourceRegister: reg, SetName: nodePortsSet}}
@@ -102,7 +104,7 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	notClusterIP := and(originallyDialed[:1], nft.InNet(nft.Destination, cidr, expr.CmpOpNeq)[1:])
 	viaNodePort := and(nft.Translated, notClusterIP, nodePort(originallyDialed, anyClient))
 	affinity := []rule{and(nft.Translated, originallyDialed, timeout), and(viaNodePort, timeout)}
-	// The reply of an endpoint on another node must return through this one.
+	// Masquerade node port traffic, so that replies from endpoints on other nodes return through this node.
 	masquerade := []rule{and(viaNodePort, exists, nodePort(originallyDialed, externalClient), missing, rule{&expr.Masq{FullyRandom: true}})}
 	chains := slices.Concat(balance("cluster_ip", dialed), balance("node_port", nodePort(dialed, anyClient)), []chain{
 		{"output", nftables.ChainHookOutput, []rule{toClusterIP, toNodePort}},
@@ -152,7 +154,7 @@ func bounds() (out []uint32) {
 	return append(out, 1) // try twice, because a lookup can miss an element while a transaction replaces it
 }
 
-// remember records the endpoint of a translated connection for its client, or restarts the record's timeout.
+// remember returns the session affinity rules. They record which endpoint a client was sent to, or restart the timeout of that record.
 func remember(timeout time.Duration) []rule {
 	return []rule{slices.Concat(originallyDialed, rule{
 		nft.Address(nft.Source, reg+3), nft.Address(nft.Destination, reg+4), nft.Port(reg + 5),

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// staleFilter finds the UDP flows, unanswered TCP handshakes and affinity records that use an endpoint which has left its Service.
-// The kernel keeps such a handshake for two minutes, and sends a new connection from the same source port to the same endpoint.
+// staleFilter finds UDP flows, unanswered TCP handshakes and affinity records that point to a removed endpoint. Handshakes matter
+// because the kernel tracks them for two minutes. During that time, a new connection from the same source port would go to the
+// removed endpoint.
 type staleFilter struct {
 	*Proxy
 	// local has the machine's addresses.

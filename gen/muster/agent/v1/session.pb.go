@@ -433,7 +433,7 @@ type ConnectRequest_Restarts struct {
 }
 
 type ConnectRequest_Holdings struct {
-	// The node's local pods. They are sent once, immediately after a Welcome with ask_holdings.
+	// The node's local pods. They are sent once, immediately after Welcome, if Welcome.ask_holdings is set.
 	Holdings *Holdings `protobuf:"bytes,40,opt,name=holdings,proto3,oneof"`
 }
 
@@ -1440,7 +1440,8 @@ type StandbyImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The full reference.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The pod's imageID if its imagePullPolicy is Always. A node with another image of that name pulls it again, once.
+	// The pod's imageID, if its imagePullPolicy is Always. If the node's stored image has a different ID, the node pulls
+	// the image once more.
 	ImageId string `protobuf:"bytes,2,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// The contents of the pod's pull secrets.
 	DockerConfigs [][]byte `protobuf:"bytes,3,rep,name=docker_configs,json=dockerConfigs,proto3" json:"docker_configs,omitempty"`
@@ -1514,7 +1515,7 @@ type Welcome struct {
 	Generation int64 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The key that encrypts gossip traffic.
 	GossipKey []byte `protobuf:"bytes,6,opt,name=gossip_key,json=gossipKey,proto3" json:"gossip_key,omitempty"`
-	// HOST:PORT of members to join.
+	// The HOST:PORT addresses of gossip members that the agent can join.
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
@@ -1921,7 +1922,7 @@ type RestartGuard struct {
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Whether the agent may restart the pod after a liveness failure without waiting for the coordinator.
 	Allowed bool `protobuf:"varint,3,opt,name=allowed,proto3" json:"allowed,omitempty"`
-	// Increases whenever allowed changes.
+	// A counter that increases whenever the field "allowed" changes.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
@@ -2060,7 +2061,7 @@ type RestartWord struct {
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The version of the latest RestartGuard that the agent has applied, or 0.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// The value of allowed in the latest RestartGuard that the agent has applied.
+	// The field "allowed" of the latest RestartGuard that the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
@@ -2507,7 +2508,7 @@ type NamedService struct {
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// The ports for clients that dial pods directly, in the Service's order; at most 100.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The Service's spec without selector and target ports. Coordinators without virtual addresses leave it unset.
+	// The Service's spec without selector and target ports. Older coordinators that do not support cluster IPs leave it unset.
 	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	// How many pods are missing from endpoints because their nodes do not answer.
 	Unreachable   int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
@@ -2980,8 +2981,8 @@ type Ask_Follow struct {
 }
 
 type Ask_Forward struct {
-	// Connects to a port of a pod. The agent responds through Interact, with stdin carrying data to the pod and stdout
-	// data from it.
+	// Connects to a port of a pod. The agent responds through Interact, where stdin carries data to the pod and stdout
+	// carries data from the pod.
 	Forward *ForwardAsk `protobuf:"bytes,21,opt,name=forward,proto3,oneof"`
 }
 
