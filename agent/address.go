@@ -73,11 +73,11 @@ func shouldFollow(now, local netip.Addr, connected bool) bool {
 func (a *address) Run(ctx context.Context) error {
 	was := true
 	for wake.Sleep(ctx, addressCheckInterval) {
-		there, _ := localaddr.Find(a.IP())
-		if was && !there && !a.fixed {
+		present, _ := localaddr.Find(a.IP())
+		if was && !present && !a.fixed {
 			wake.Notify(a.lost)
 		}
-		was = there
+		was = present
 	}
 	return nil
 }

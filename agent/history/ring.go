@@ -58,7 +58,7 @@ func (r *ring) newest() *entry {
 }
 
 // add appends an entry and returns the output number of the entry that it overwrote, if any.
-func (r *ring) add(e entry, instance string) (gone uint32) {
+func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
 	}
@@ -69,12 +69,12 @@ func (r *ring) add(e entry, instance string) (gone uint32) {
 		}
 		r.entries = append(r.entries, e)
 	} else {
-		gone = r.entries[r.next].output
+		evicted = r.entries[r.next].output
 		r.entries[r.next] = e
 		r.next = (r.next + 1) % RingSize
 	}
 	r.trim()
-	return gone
+	return evicted
 }
 
 // trim drops the instance IDs that are older than the oldest entry.

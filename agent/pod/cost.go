@@ -44,15 +44,15 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	}
 	var total time.Duration
 	var costliest spec.ProbeKind
-	var most ProbeUsage
+	var maxUsage ProbeUsage
 	for _, kind := range spec.ProbeKinds {
 		took := ProbeUsage{spent[kind].CPU - before.spent[kind].CPU, spent[kind].Attempts - before.spent[kind].Attempts}
 		if took.CPU < 0 || took.Attempts < 0 {
 			return Event{}, false // the counters were reset
 		}
 		total += took.CPU
-		if took.CPU > most.CPU {
-			costliest, most = kind, took
+		if took.CPU > maxUsage.CPU {
+			costliest, maxUsage = kind, took
 		}
 	}
 	if milliCPU <= 0 || percent <= 0 || instance == "" {
@@ -66,5 +66,5 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	return Event{Type: spec.EventWarning, Reason: "ProbesExpensive", Message: fmt.Sprintf(
 		"Probes take %.1f%% of the CPU limit of %dm (more than %d%%): %v of CPU time in %v, of which the %s probe took %v in %d attempts",
 		part, milliCPU, percent, total.Round(time.Millisecond), over.Round(time.Second),
-		costliest, most.CPU.Round(time.Millisecond), most.Attempts)}, true
+		costliest, maxUsage.CPU.Round(time.Millisecond), maxUsage.Attempts)}, true
 }

@@ -495,8 +495,8 @@ func (w *poller) add(c *conn) error {
 }
 
 // watch arms a one-shot epoll event for the attempt's socket.
-func (w *poller) watch(c *conn, turn int32) error {
-	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: turn}
+func (w *poller) watch(c *conn, generation int32) error {
+	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: generation}
 	if len(c.request) == 0 || c.sent < len(c.request) {
 		ev.Events |= unix.EPOLLOUT
 	}

@@ -301,8 +301,8 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 }
 
-// BenchmarkQuick measures the fast path with many attempts in flight, as in an agent.
-func BenchmarkQuick(b *testing.B) {
+// BenchmarkFastPath measures the fast path with many attempts in flight, as in an agent.
+func BenchmarkFastPath(b *testing.B) {
 	port := rawServer(b, responses[0], nil, hangs)
 	tcp := &spec.Probe{Timeout: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}
 	for name, p := range map[string]*spec.Probe{"HTTP": get(port, nil).Probe, "TCP": tcp} {

@@ -290,9 +290,9 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 }
 
 // queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
-func (p *Prober) queue(w *entry, at, when moment) {
-	w.at, w.queued = at, true
-	if p.wheel.add(w, when, SlotWidth(w.request.Probe.Period)) {
+func (p *Prober) queue(w *entry, periodStart, runAt moment) {
+	w.at, w.queued = periodStart, true
+	if p.wheel.add(w, runAt, SlotWidth(w.request.Probe.Period)) {
 		wake.Notify(p.wake)
 	}
 }

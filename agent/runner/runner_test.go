@@ -406,7 +406,7 @@ func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
 		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.stop()
-		b.fake.Silence(true)
+		b.fake.SetIncomplete(true)
 		b.start()
 		all, complete := b.r.All(t.Context())
 		if complete || len(all) != 1 {
@@ -417,7 +417,7 @@ func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
 		if b.calls("EnsurePod b") != 0 {
 			t.Error("started although it might run already")
 		}
-		b.fake.Silence(false)
+		b.fake.SetIncomplete(false)
 		b.settle(2 * time.Second)
 		if _, complete := b.r.All(t.Context()); !complete || len(b.running()) != 2 {
 			t.Errorf("complete %v, running %v", complete, b.running())

@@ -183,12 +183,12 @@ func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 // peak returns the largest sum over containers that run at the same time: sidecars plus regular containers, or sidecars plus one
 // init container.
 func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
-	var most, sum int64
+	var highest, sum int64
 	for i, c := range s.AllContainers() {
-		most = max(most, sum+of(c))
+		highest = max(highest, sum+of(c))
 		if i >= len(s.InitContainers) || c.Sidecar() {
 			sum += of(c)
 		}
 	}
-	return most
+	return highest
 }

@@ -64,7 +64,7 @@ func (h *holder) open(self []string, shared bool) (err error) {
 // startHolder starts a process that keeps new namespaces alive, and that dies with the calling thread. With sys.Ptrace the
 // process stops before its first instruction, which saves the time and memory of a Go runtime. Without it, or if tracing is
 // forbidden, the process runs until the returned descriptor is closed.
-func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err error) {
+func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 		return 0, -1, os.NewSyscallError("pipe", err)

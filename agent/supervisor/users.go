@@ -61,14 +61,14 @@ func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 
 // newUserNamespace returns a descriptor of a user namespace without processes.
 func newUserNamespace(self []string, ids []syscall.SysProcIDMap) (int, error) {
-	pid, life, err := startHolder(self, &syscall.SysProcAttr{
+	pid, lifeline, err := startHolder(self, &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true, Ptrace: true,
 	})
 	if err != nil {
 		return -1, errors.New("create a user namespace: " + err.Error())
 	}
 	fd, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/ns/user", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	unix.Close(life)
+	unix.Close(lifeline)
 	unix.Kill(pid, unix.SIGKILL)
 	waitForExit(pid)
 	return fd, os.NewSyscallError("open a user namespace", err)

@@ -33,8 +33,8 @@ type Behaviour struct {
 	// TermCode is the exit code after SIGTERM. Zero means 143, unless TermClean is set.
 	TermCode  int32
 	TermClean bool
-	// Does, if set, is called as the container's command and returns its exit code. It overrides RunFor.
-	Does func(*Inside) int32
+	// Command, if set, is called as the container's command and returns its exit code. It overrides RunFor.
+	Command func(*Inside) int32
 	// Allocates is the memory in bytes that the container needs to start. If it exceeds an enforced limit, the container is OOM-killed.
 	Allocates int64
 	// Output lists the lines that the container writes to stdout when it starts.
@@ -58,8 +58,8 @@ type Fake struct {
 	Storage func(id container.ContainerID) int64
 	// Store is returned by Images.
 	Store container.Images
-	// Facts is returned by Info. NewFake sets defaults.
-	Facts container.Info
+	// RuntimeInfo is returned by Info. NewFake sets defaults.
+	RuntimeInfo container.Info
 
 	mu         sync.Mutex
 	changes    chan struct{}
@@ -101,8 +101,8 @@ var _ container.Runtime = (*Fake)(nil)
 // NewFake returns a fake without pods.
 func NewFake() *Fake {
 	return &Fake{
-		Facts:   container.Info{Name: "fake", Version: "1", Isolation: "full", Fence: "kernel"},
-		changes: make(chan struct{}, 1), pods: map[string]*fakePod{}, ids: map[container.ContainerID]*fakeContainer{},
+		RuntimeInfo: container.Info{Name: "fake", Version: "1", Isolation: "full", Fence: "kernel"},
+		changes:     make(chan struct{}, 1), pods: map[string]*fakePod{}, ids: map[container.ContainerID]*fakeContainer{},
 		fail: map[string][]error{}, host: map[string]string{},
 	}
 }
@@ -131,8 +131,8 @@ func (f *Fake) FailNext(method string, err error) {
 	f.fail[method] = append(f.fail[method], err)
 }
 
-// Silence sets whether List reports its result as incomplete.
-func (f *Fake) Silence(on bool) {
+// SetIncomplete sets whether List reports its result as incomplete.
+func (f *Fake) SetIncomplete(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.incomplete = on
@@ -199,7 +199,7 @@ func (f *Fake) endLocked(c *fakeContainer, code, signal int32, reason string) {
 }
 
 // Info implements container.Runtime.
-func (f *Fake) Info(context.Context) (container.Info, error) { return f.Facts, nil }
+func (f *Fake) Info(context.Context) (container.Info, error) { return f.RuntimeInfo, nil }
 
 // Changes implements container.Runtime.
 func (f *Fake) Changes() <-chan struct{} { return f.changes }
@@ -219,7 +219,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 		return container.Pod{}, fmt.Errorf("a sandbox for epoch %d still exists", p.Epoch)
 	}
 	if p == nil {
-		if err := supported(f.Facts.Isolation, &cfg); err != nil {
+		if err := supported(f.RuntimeInfo.Isolation, &cfg); err != nil {
 			return container.Pod{}, err
 		}
 		files := map[string]map[string]string{}
@@ -230,7 +230,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 			PodRef: cfg.PodRef, Namespace: cfg.Namespace, Name: cfg.Name, IP: cfg.IP, FenceSlot: cfg.FenceSlot, CreatedAt: time.Now(),
 		}}
 		if cfg.FenceSlot > 0 {
-			p.Fence = f.Facts.Fence
+			p.Fence = f.RuntimeInfo.Fence
 		}
 		f.pods[cfg.UID] = p
 		wake.Notify(f.changes)
@@ -296,11 +296,11 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	running := c.Container
 	limit := cfg.Limits.MemoryBytes
 	switch {
-	case f.Facts.Limits && limit > 0 && does.Allocates > limit:
+	case f.RuntimeInfo.Limits && limit > 0 && does.Allocates > limit:
 		f.endLocked(c, 137, 9, "OOMKilled")
-	case does.Does != nil:
+	case does.Command != nil:
 		in := p.inside(f, &cfg)
-		code := does.Does(in)
+		code := does.Command(in)
 		for _, line := range in.output {
 			c.log = append(c.log, fakeLine{time.Now(), line})
 		}

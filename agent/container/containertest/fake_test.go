@@ -16,7 +16,7 @@ import (
 
 // programs lists the suite's commands. newFake selects each behaviour by the command name.
 var programs = containertest.Programs{
-	Forever: []string{"forever"}, Stubborn: []string{"stubborn"}, Fill: []string{"fill"},
+	Forever: []string{"forever"}, IgnoreTerm: []string{"stubborn"}, Fill: []string{"fill"},
 	Exit3: []string{"exit3"}, Missing: []string{"missing"},
 	Write: []string{"write"}, Read: []string{"read"}, Hostname: []string{"hostname"},
 	WhoAmI: []string{"whoami"}, Processes: []string{"processes"},
@@ -28,7 +28,7 @@ var programs = containertest.Programs{
 
 func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 	f := containertest.NewFake()
-	f.Facts.Limits = true
+	f.RuntimeInfo.Limits = true
 	f.Behave = func(_ container.PodRef, c container.ContainerConfig) containertest.Behaviour {
 		switch c.Argv[0] {
 		case "stubborn":
@@ -121,7 +121,7 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 
 // succeedsIf returns a behaviour that calls f, and exits with 0 if f returns true.
 func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
-	return containertest.Behaviour{Does: func(in *containertest.Inside) int32 {
+	return containertest.Behaviour{Command: func(in *containertest.Inside) int32 {
 		if f(in) {
 			return 0
 		}
@@ -136,7 +136,7 @@ func TestFakeOfEachIsolationConforms(t *testing.T) {
 		t.Run(isolation, func(t *testing.T) {
 			containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {
 				r, p := newFake(t)
-				r.(*containertest.Fake).Facts.Isolation = isolation
+				r.(*containertest.Fake).RuntimeInfo.Isolation = isolation
 				return r, p
 			})
 		})
@@ -186,7 +186,7 @@ func TestFakeInjectsFailuresAndRecordsCalls(t *testing.T) {
 		t.Error(err)
 	}
 	f.Die("u", "LeaseExpired")
-	f.Silence(true)
+	f.SetIncomplete(true)
 	l, err := f.List(t.Context())
 	if err != nil || l.Complete || !l.Pods[0].Dead || l.Pods[0].Fence != "kernel" || l.Pods[0].Containers[0].Reason != "LeaseExpired" {
 		t.Errorf("got %+v, %v", l, err)

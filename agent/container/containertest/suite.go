@@ -13,8 +13,8 @@ import (
 
 // Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
 type Programs struct {
-	// Forever runs until SIGTERM kills it. Stubborn ignores SIGTERM after printing the line "ready".
-	Forever, Stubborn []string
+	// Forever runs until SIGTERM kills it. IgnoreTerm ignores SIGTERM after printing the line "ready".
+	Forever, IgnoreTerm []string
 	// Fill writes between 64 and 200 KiB to the directory /volume and exits with 0.
 	Fill []string
 	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a nonzero code on failure.
@@ -40,20 +40,20 @@ type Programs struct {
 
 // Shell implements the programs for a host or an image with a POSIX shell.
 var Shell = Programs{
-	Forever:   []string{"/bin/sh", "-c", "sleep 3600 & wait"},
-	Stubborn:  []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
-	Fill:      []string{"/bin/sh", "-c", "mkdir -p /volume/a/b && head -c 100000 /dev/zero > /volume/a/b/c && ln /volume/a/b/c /volume/d"},
-	Write:     []string{"/bin/sh", "-c", "echo kept > /volume/file"},
-	Read:      []string{"/bin/sh", "-c", "exec cat /volume/file 2>/dev/null"},
-	Hostname:  []string{"hostname"},
-	WhoAmI:    []string{"id", "-u"},
-	Processes: []string{"/bin/sh", "-c", "ls /proc | grep -c '^[0-9]'"},
-	Hog:       []string{"dd", "if=/dev/zero", "of=/dev/null", "bs=120M", "count=1"},
-	Exit3:     []string{"/bin/sh", "-c", "exit 3"},
-	Missing:   []string{"/nonexistent/program"},
-	Lines:     []string{"/bin/sh", "-c", "echo one; echo two; echo three"},
-	ExecOut:   []string{"/bin/sh", "-c", "printf out; printf err >&2; exit 7"},
-	Echo:      []string{"/bin/sh", "-c", "cat; printf end >&2"},
+	Forever:    []string{"/bin/sh", "-c", "sleep 3600 & wait"},
+	IgnoreTerm: []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
+	Fill:       []string{"/bin/sh", "-c", "mkdir -p /volume/a/b && head -c 100000 /dev/zero > /volume/a/b/c && ln /volume/a/b/c /volume/d"},
+	Write:      []string{"/bin/sh", "-c", "echo kept > /volume/file"},
+	Read:       []string{"/bin/sh", "-c", "exec cat /volume/file 2>/dev/null"},
+	Hostname:   []string{"hostname"},
+	WhoAmI:     []string{"id", "-u"},
+	Processes:  []string{"/bin/sh", "-c", "ls /proc | grep -c '^[0-9]'"},
+	Hog:        []string{"dd", "if=/dev/zero", "of=/dev/null", "bs=120M", "count=1"},
+	Exit3:      []string{"/bin/sh", "-c", "exit 3"},
+	Missing:    []string{"/nonexistent/program"},
+	Lines:      []string{"/bin/sh", "-c", "echo one; echo two; echo three"},
+	ExecOut:    []string{"/bin/sh", "-c", "printf out; printf err >&2; exit 7"},
+	Echo:       []string{"/bin/sh", "-c", "cat; printf end >&2"},
 	TTY: []string{"/bin/sh", "-c", `test -t 0 -a -t 1 -a -t 2 && test "$(stty size | cut -d' ' -f2)" = 100 && ` +
 		`tty >/dev/null && echo yes || echo no`},
 	ExecFlood: []string{"/bin/sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x"},
@@ -188,7 +188,7 @@ func (s *suite) list(t *testing.T) container.Pod {
 // runIgnoringTerm starts a container and waits until it ignores SIGTERM.
 func (s *suite) runIgnoringTerm(t *testing.T) container.Container {
 	t.Helper()
-	c := s.run(t, "main", 0, s.Stubborn)
+	c := s.run(t, "main", 0, s.IgnoreTerm)
 	for {
 		var b bytes.Buffer
 		if err := s.Logs(s.ctx, c.ID, container.LogOptions{Tail: -1}, &b); err != nil {

@@ -134,9 +134,9 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 // dataDir/bin, which must not be mounted noexec, and removes other versions that are no longer running.
 //
 // If no binary is embedded, it returns a note for the user and the fallback command, such as {"/path/muster", "pod-supervisor"}.
-func SupervisorArgv(dataDir string, own []string) (argv []string, note string, err error) {
+func SupervisorArgv(dataDir string, fallback []string) (argv []string, note string, err error) {
 	if len(embedded.Binary) == 0 {
-		return own, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil
+		return fallback, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil
 	}
 	path, err := install(filepath.Join(dataDir, "bin"), embedded.Binary)
 	if err != nil {

@@ -16,13 +16,13 @@ import (
 func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	all := r.allPods()
 	out := make([]container.Pod, len(all))
-	silent := make([]bool, len(all))
+	incomplete := make([]bool, len(all))
 	exist := make([]bool, len(all))
 	sem := make(chan struct{}, 64)
 	var wg sync.WaitGroup
 	for i, p := range all {
 		if !p.isReady() {
-			silent[i] = true // the pod is still being created
+			incomplete[i] = true // the pod is still being created
 			continue
 		}
 		if p.err != nil {
@@ -32,7 +32,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		describe := func() {
 			var answered bool
 			out[i], answered = r.describe(ctx, p)
-			silent[i] = !answered
+			incomplete[i] = !answered
 		}
 		p.mu.Lock()
 		valid := p.cacheValidLocked() && !p.dead
@@ -51,7 +51,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	if err := ctx.Err(); err != nil {
 		return container.List{}, fmt.Errorf("list pods: %w", err)
 	}
-	l := container.List{Complete: !slices.Contains(silent, true)}
+	l := container.List{Complete: !slices.Contains(incomplete, true)}
 	for i := range all {
 		if exist[i] {
 			l.Pods = append(l.Pods, out[i])

@@ -94,19 +94,19 @@ func parseAlias(s string) (alias, bool) {
 	return a, err == nil && a.String() == s
 }
 
-// mark is stored as the interface alias of a bridge. It identifies the agent and the node, so that a node can find the bridges of
+// bridgeAlias is stored as the interface alias of a bridge. It identifies the agent and the node, so that a node can find the bridges of
 // its earlier agents.
-type mark struct{ id, node string }
+type bridgeAlias struct{ id, node string }
 
-// markOf returns the mark of an agent's bridge. It hashes node to limit the length.
-func markOf(id, node string) mark {
+// bridgeAliasOf returns the alias of an agent's bridge. It hashes node to limit the length.
+func bridgeAliasOf(id, node string) bridgeAlias {
 	sum := sha256.Sum256([]byte(node))
-	return mark{id, hex.EncodeToString(sum[:8])}
+	return bridgeAlias{id, hex.EncodeToString(sum[:8])}
 }
 
-func (m mark) String() string { return "muster " + m.id + " " + m.node }
+func (m bridgeAlias) String() string { return "muster " + m.id + " " + m.node }
 
-func parseMark(s string) (m mark, ok bool) {
+func parseMark(s string) (m bridgeAlias, ok bool) {
 	_, err := fmt.Sscanf(s, "muster %s %s", &m.id, &m.node)
 	return m, err == nil && m.String() == s
 }
@@ -179,7 +179,7 @@ type table struct {
 // desired is the state that the kernel should have.
 type desired struct {
 	names
-	mark    mark
+	mark    bridgeAlias
 	cluster Cluster
 	// self is the node's own address.
 	self netip.Addr
@@ -204,29 +204,29 @@ type observed struct {
 	stale bool
 }
 
-// verb is the kind of a step, as shown in logs.
-type verb string
+// stepKind is the kind of a step, as shown in logs.
+type stepKind string
 
 const (
-	cleanOldAgent verb = "remove earlier agent's network"
-	addBridge     verb = "add bridge"
-	setAlias      verb = "set alias"
-	setMTU        verb = "set mtu"
-	setUp         verb = "set up"
-	addAddress    verb = "add address"
-	removeAddress verb = "remove address"
-	forward       verb = "forward"
-	enslave       verb = "add to the bridge"
-	deleteLink    verb = "delete link"
-	setRoute      verb = "set route"
-	deleteRoute   verb = "delete route"
-	setRules      verb = "set rules"
-	deleteFlows   verb = "delete stale flows"
+	cleanOldAgent stepKind = "remove earlier agent's network"
+	addBridge     stepKind = "add bridge"
+	setAlias      stepKind = "set alias"
+	setMTU        stepKind = "set mtu"
+	setUp         stepKind = "set up"
+	addAddress    stepKind = "add address"
+	removeAddress stepKind = "remove address"
+	forward       stepKind = "forward"
+	enslave       stepKind = "add to the bridge"
+	deleteLink    stepKind = "delete link"
+	setRoute      stepKind = "set route"
+	deleteRoute   stepKind = "delete route"
+	setRules      stepKind = "set rules"
+	deleteFlows   stepKind = "delete stale flows"
 )
 
 // step is one idempotent change to the kernel.
 type step struct {
-	do   verb
+	do   stepKind
 	link string
 	net  netip.Prefix
 	via  netip.Addr

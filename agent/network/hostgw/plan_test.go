@@ -15,7 +15,7 @@ func ip(s string) netip.Addr     { return netip.MustParseAddr(s) }
 
 // node1 returns the desired state of the first of three nodes.
 func node1() *desired {
-	return &desired{names: namesOf("n1"), mark: markOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
+	return &desired{names: namesOf("n1"), mark: bridgeAliasOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
 		Own: cidr("10.77.1.0/24"), All: cidr("10.77.0.0/16"), Nodes: []Node{
 			{"n2", ip("192.0.2.2"), cidr("10.77.2.0/24")}, {"n3", ip("192.0.2.3"), cidr("10.77.3.0/24")},
 		},
@@ -44,7 +44,7 @@ func settled(w *desired) *observed {
 }
 
 // addOldBridge adds the bridge of an earlier agent that had the same pod CIDR.
-func addOldBridge(s *observed, of mark) {
+func addOldBridge(s *observed, of bridgeAlias) {
 	s.links = append(s.links, link{name: "muster-0", kind: "bridge", alias: of.String(), up: true})
 	s.addresses = append(s.addresses, address{"muster-0", cidr("10.77.1.1/24")})
 }
@@ -123,17 +123,17 @@ func TestPlanRepairsDifferences(t *testing.T) {
 				"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0",
 			}},
 		"a bridge of an earlier agent": {
-			see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"},
+			see: func(s *observed) { addOldBridge(s, bridgeAliasOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"},
 		},
 		"a bridge of an earlier agent, with a pod": {see: func(s *observed) {
-			addOldBridge(s, markOf("n0", "node 1"))
+			addOldBridge(s, bridgeAliasOf("n0", "node 1"))
 			s.links[3].master = "muster-0"
 		}, problems: []string{
 			"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete " +
 				"muster-0; nft delete table ip muster_0; ip route flush proto 77), else",
 		}},
 		"a bridge of another cluster's node": {
-			see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{
+			see: func(s *observed) { addOldBridge(s, bridgeAliasOf("n0", "another node 1")) }, problems: []string{
 				"10.77.1.0/24 is in use on this machine by another agent",
 			},
 		},
