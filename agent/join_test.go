@@ -74,9 +74,9 @@ type coordinator struct {
 	key     *ecdsa.PrivateKey
 	address string
 
-	mu     sync.Mutex
-	asked  []*agentv1.JoinRequest
-	refuse []error // errors to return for the next requests
+	mu       sync.Mutex
+	requests []*agentv1.JoinRequest
+	refuse   []error // errors to return for the next requests
 }
 
 func (c *coordinator) sign(public any, is identity.Principal, until time.Time) []byte {
@@ -94,7 +94,7 @@ func (c *coordinator) sign(public any, is identity.Principal, until time.Time) [
 func (c *coordinator) Join(_ context.Context, req *agentv1.JoinRequest) (*agentv1.JoinResponse, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asked = append(c.asked, req)
+	c.requests = append(c.requests, req)
 	if len(c.refuse) > 0 {
 		err := c.refuse[0]
 		c.refuse = c.refuse[1:]
@@ -170,8 +170,8 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	if err != nil || cert.creds.Principal().Name != "n1" {
 		t.Fatalf("%v", err)
 	}
-	if len(c.asked) != 2 || !sameKey(t, c.asked[0], c.asked[1]) {
-		t.Errorf("%d requests, want two with the same key, since a new key would use the token again", len(c.asked))
+	if len(c.requests) != 2 || !sameKey(t, c.requests[0], c.requests[1]) {
+		t.Errorf("%d requests, want two with the same key, since a new key would use the token again", len(c.requests))
 	}
 	c.refuse = []error{refusal(codes.Unauthenticated, "TOKEN_USED")}
 	if _, err := openCertificate(t.Context(), c.config(), t.TempDir()); err == nil {
@@ -242,17 +242,19 @@ func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.asked, c.refuse = nil, nil
+			c.requests, c.refuse = nil, nil
 			if row.byKey && row.byToken { // the coordinator refuses the old key
 				c.refuse = []error{refusal(codes.PermissionDenied, reason.Revoked)}
 			}
 			if err := cert.replace(t.Context(), row.last); err != nil {
 				t.Fatal(err)
 			}
-			byKey := slices.ContainsFunc(c.asked, func(r *agentv1.JoinRequest) bool { return bytes.Equal(r.GetCertificate(), old.Certificate.Raw) })
-			byToken := slices.ContainsFunc(c.asked, func(r *agentv1.JoinRequest) bool { return r.GetTokenId() == "abc" })
-			if byKey != row.byKey || byToken != row.byToken || len(c.asked) > 2 || cert.creds.Key.Equal(key) == byToken {
-				t.Errorf("used the key %v, used the token %v, %d requests", byKey, byToken, len(c.asked))
+			byKey := slices.ContainsFunc(c.requests, func(r *agentv1.JoinRequest) bool {
+				return bytes.Equal(r.GetCertificate(), old.Certificate.Raw)
+			})
+			byToken := slices.ContainsFunc(c.requests, func(r *agentv1.JoinRequest) bool { return r.GetTokenId() == "abc" })
+			if byKey != row.byKey || byToken != row.byToken || len(c.requests) > 2 || cert.creds.Key.Equal(key) == byToken {
+				t.Errorf("used the key %v, used the token %v, %d requests", byKey, byToken, len(c.requests))
 			}
 			if saved, err := identity.Load(cert.path); err != nil || !bytes.Equal(saved.Certificate.Raw, cert.holder.Get().Certificate[0]) {
 				t.Errorf("the saved certificate differs from the one in use: %v", err)

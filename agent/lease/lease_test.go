@@ -125,19 +125,19 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
-			life := func(here fence.Incarnation, instance string) *Lease {
+			startAgent := func(here fence.Incarnation, instance string) *Lease {
 				l, err := New(Config{Dir: dir, Here: here}, func() string { return instance })
 				if err != nil {
 					t.Fatal(err)
 				}
 				return l
 			}
-			first := life(c.then, "first")
+			first := startAgent(c.then, "first")
 			n, err := first.Hello()
 			if err != nil {
 				t.Fatal(err)
 			}
-			next := life(c.now, "second")
+			next := startAgent(c.now, "second")
 			if moved := next.Incarnation().Instance == "second"; moved != c.moved || next.Moved() != c.moved {
 				t.Errorf("instance %+v, moved %v", next.Incarnation(), next.Moved())
 			}

@@ -26,7 +26,7 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 	for name, tc := range map[string]struct {
 		limit   int64
 		percent int
-		looks   []costSample
+		samples []costSample
 		// reportAt lists the samples that cause an event.
 		reportAt []int
 	}{
@@ -63,7 +63,7 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 		var cost ProbeCost
 		now := time.Unix(1_700_000_000, 0)
 		var reportAt []int
-		for i, l := range tc.looks {
+		for i, l := range tc.samples {
 			now = now.Add(l.after)
 			spent := map[spec.ProbeKind]ProbeUsage{spec.Liveness: {l.liveness, l.attempts}, spec.Readiness: {l.readiness, l.attempts}}
 			if e, ok := cost.Check(now, l.instance, spent, tc.limit, tc.percent); ok {

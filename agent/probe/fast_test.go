@@ -52,7 +52,7 @@ func (d *resultRecorder) wait(t *testing.T) Result {
 func TestFastPathNeedsIPAddress(t *testing.T) {
 	a := New(nil)
 	port := port32(t)
-	quick := func(name string, q *Request, want Progress) {
+	checkBegin := func(name string, q *Request, want Progress) {
 		t.Helper()
 		for end := time.Now().Add(enough); ; {
 			d := newResultRecorder()
@@ -69,15 +69,16 @@ func TestFastPathNeedsIPAddress(t *testing.T) {
 			return
 		}
 	}
-	quick("a GET", get(port, nil), Pending)
-	quick("a connection", &Request{Address: "127.0.0.1",
+	checkBegin("a GET", get(port, nil), Pending)
+	checkBegin("a connection", &Request{Address: "127.0.0.1",
 		Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Finished)
-	quick("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotStarted)
-	quick("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotStarted)
-	quick("a host name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
-	quick("a connection header", get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotStarted)
-	quick("a port that is not declared", get(port, func(h *spec.HTTPAction) { h.Port = spec.PortRef{Name: "none"} }), NotStarted)
-	quick("gRPC", check("127.0.0.1", port, "", time.Second), NotStarted)
+	checkBegin("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotStarted)
+	checkBegin("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotStarted)
+	checkBegin("a host name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
+	checkBegin("a connection header",
+		get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotStarted)
+	checkBegin("a port that is not declared", get(port, func(h *spec.HTTPAction) { h.Port = spec.PortRef{Name: "none"} }), NotStarted)
+	checkBegin("gRPC", check("127.0.0.1", port, "", time.Second), NotStarted)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, got := a.Begin(ended, get(port, nil), newResultRecorder()); got != NotStarted {

@@ -90,10 +90,10 @@ var reusing = New(nil)
 // retries with a longer timeout.
 func attemptOnBothPaths(t testing.TB, q *Request) Result {
 	t.Helper()
-	exact := New(nil)
-	exact.noFastPath = true
+	standard := New(nil)
+	standard.noFastPath = true
 	attempt := func() (got, want Result) {
-		got, want = reusing.Attempt(context.Background(), q), exact.Attempt(context.Background(), q)
+		got, want = reusing.Attempt(context.Background(), q), standard.Attempt(context.Background(), q)
 		got.Output, want.Output = ephemeral.ReplaceAllString(got.Output, "$1:0->"), ephemeral.ReplaceAllString(want.Output, "$1:0->")
 		return got, want
 	}

@@ -72,7 +72,7 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		question *Request
-		exact    bool
+		standard bool
 		// halfClose makes the server shut down its write side after the response and keep reading.
 		halfClose bool
 	}{
@@ -83,7 +83,7 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 		"http, net/http":    {get(port, nil), true, false},
 	} {
 		a, result := New(nil), make(chan Result, 1)
-		a.noFastPath = tc.exact
+		a.noFastPath = tc.standard
 		go func() { result <- a.Attempt(t.Context(), tc.question) }()
 		c, err := l.Accept()
 		if err != nil {
@@ -120,9 +120,9 @@ func TestProbesIgnoreProxySettings(t *testing.T) {
 		t.Setenv(name, fmt.Sprintf("http://127.0.0.1:%d", proxy))
 	}
 	// The target is unreachable, so success would mean that the proxy was used. It is not loopback, which always bypasses proxies.
-	for name, exact := range map[string]bool{"3.3.5 fast path": false, "3.3.5 net/http": true} {
+	for name, standard := range map[string]bool{"3.3.5 fast path": false, "3.3.5 net/http": true} {
 		a := New(nil)
-		a.noFastPath = exact
+		a.noFastPath = standard
 		q := get(closedPort(t), func(a *spec.HTTPAction) { a.Host = "0.0.0.0" })
 		if got := a.Attempt(t.Context(), q); got.Outcome != spec.OutcomeFailure {
 			t.Errorf("%s: %v %q", name, got.Outcome, got.Output)

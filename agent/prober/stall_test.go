@@ -45,10 +45,10 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 		target.Probe.FailureThreshold = c.threshold
 		reports, at := runStalled(t, 5*time.Minute, target, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
 		normal := time.Duration(c.threshold)*c.period + target.Probe.Timeout
-		doubts := 0
+		inconclusiveCount := 0
 		for i, r := range reports {
 			if r.Outcome == spec.OutcomeInconclusive {
-				if doubts++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
+				if inconclusiveCount++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
 					t.Errorf("an inconclusive attempt reported %v %q", r.Verdict, r.Output)
 				}
 			}
@@ -56,9 +56,9 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 				continue
 			}
 			// Subtract one period, because a container can hang that long before its first failed attempt.
-			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || doubts == 0 {
+			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || inconclusiveCount == 0 {
 				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v",
-					c.period, c.threshold, at[i], doubts, most)
+					c.period, c.threshold, at[i], inconclusiveCount, most)
 			}
 			break
 		}

@@ -31,7 +31,7 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add queues the row in the slot that contains the given time, and sets r.due to the slot's end, a multiple of width. It reports
+// add queues the entry in the slot that contains the given time, and sets r.due to the slot's end, a multiple of width. It reports
 // whether it created a new earliest slot.
 func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {

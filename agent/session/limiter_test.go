@@ -57,10 +57,10 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}})
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
-		cutOff, links, told := w.cutOff, len(w.links), len(w.permits)
+		cutOff, links, delivered := w.cutOff, len(w.links), len(w.permits)
 		w.mu.Unlock()
-		if cutOff != 1 || links != 2 || told != 1 {
-			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, told)
+		if cutOff != 1 || links != 2 || delivered != 1 {
+			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, delivered)
 		}
 		if got := w.restartReports(1); len(got) != 1 || got[0].GetVersion() != 4 {
 			t.Errorf("in the next session: %v, want all reports again", got)

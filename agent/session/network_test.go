@@ -23,14 +23,14 @@ func member(name, cidr string) *agentv1.NetworkNode {
 }
 
 func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
-	var told []string
+	var delivered []string
 	withSession(t, func(w *world) {
 		w.network = func(n Network) {
 			var nodes []string
 			for _, m := range n.Nodes {
 				nodes = append(nodes, fmt.Sprintf("%s=%s@%s", m.Node, m.PodCIDR, m.Address))
 			}
-			told = append(told, fmt.Sprintf("%s of %s: %s", n.PodCIDR, n.ClusterCIDR, strings.Join(nodes, " ")))
+			delivered = append(delivered, fmt.Sprintf("%s of %s: %s", n.PodCIDR, n.ClusterCIDR, strings.Join(nodes, " ")))
 		}
 	}, func(w *world) {
 		l := w.link(1)
@@ -56,7 +56,7 @@ func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 		"10.77.1.0/24 of 10.77.0.0/16: d=10.77.5.0/24@192.0.2.9",
 		"10.77.1.0/24 of 10.77.0.0/16: ",
 	}
-	if got := strings.Join(told, "\n"); got != strings.Join(want, "\n") {
+	if got := strings.Join(delivered, "\n"); got != strings.Join(want, "\n") {
 		t.Errorf("got\n%s\nwant\n%s", got, strings.Join(want, "\n"))
 	}
 }

@@ -445,12 +445,12 @@ func (w *world) sessionCount() int {
 }
 
 // received returns and clears the messages that the coordinator has received in a session.
-func (w *world) received(l *link) (said []*agentv1.ConnectRequest) {
+func (w *world) received(l *link) (messages []*agentv1.ConnectRequest) {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	said, l.got = l.got, nil
-	return said
+	messages, l.got = l.got, nil
+	return messages
 }
 
 func pod(name string) *spec.Pod {
@@ -483,9 +483,9 @@ func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 		if len(w.welcomes) != 1 || w.welcomes[0].ClusterID != "c1" || string(w.welcomes[0].GossipKey) != "key" {
 			t.Errorf("welcomed %+v", w.welcomes)
 		}
-		said := w.received(l)
-		if len(said) != 1 || !said[0].GetStatuses().GetComplete() || said[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
-			t.Errorf("sent %v, want the statuses of all local pods", said)
+		messages := w.received(l)
+		if len(messages) != 1 || !messages[0].GetStatuses().GetComplete() || messages[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
+			t.Errorf("sent %v, want the statuses of all local pods", messages)
 		}
 		// The next Hello carries the generation from the last Welcome.
 		l.ended <- status.Error(codes.Unavailable, "restart")
@@ -720,8 +720,8 @@ func TestResultsAreAttachedToRenewals(t *testing.T) {
 		if len(got) != 1 || got[0] != 7 {
 			t.Errorf("renewals had the results of handles %v", got)
 		}
-		if said := w.received(l); len(said) != 0 {
-			t.Errorf("the main stream had %v", said)
+		if messages := w.received(l); len(messages) != 0 {
+			t.Errorf("the main stream had %v", messages)
 		}
 	})
 }
@@ -892,13 +892,13 @@ func TestLargeReportsAreSplitIntoBatches(t *testing.T) {
 	}, func(w *world) {
 		w.statuses <- statuses
 		time.Sleep(time.Second)
-		changes, said := 0, 0
+		changes, messages := 0, 0
 		for _, m := range w.received(w.link(1)) {
 			changes += len(m.GetResults().GetChanges())
-			said += len(m.GetStatuses().GetStatuses())
+			messages += len(m.GetStatuses().GetStatuses())
 		}
-		if changes != len(states) || said != 1+len(statuses) {
-			t.Errorf("sent %d verdicts and %d statuses, want %d and %d", changes, said, len(states), 1+len(statuses))
+		if changes != len(states) || messages != 1+len(statuses) {
+			t.Errorf("sent %d verdicts and %d statuses, want %d and %d", changes, messages, len(states), 1+len(statuses))
 		}
 	})
 }
@@ -1187,7 +1187,7 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 
 func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 	for _, ask := range []bool{true, false} {
-		var said *agentv1.Holdings
+		var messages *agentv1.Holdings
 		withSession(t, func(w *world) {
 			w.holds = []spec.LocalPod{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
 			w.opening = func(l *link) error {
@@ -1203,7 +1203,7 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					said = m.GetHoldings()
+					messages = m.GetHoldings()
 				}
 				l.assign(&agentv1.Assignments{Full: true})
 				return nil
@@ -1211,9 +1211,9 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 		}, func(w *world) {
 			time.Sleep(2 * renewEvery)
 			l := w.link(1)
-			if got := len(said.GetAll()); ask &&
-				(got != 2 || said.GetAll()[0].GetEpoch() != 5 || !said.GetAll()[0].GetLive() || !said.GetAll()[1].GetFinal()) {
-				t.Errorf("got %v", said)
+			if got := len(messages.GetAll()); ask &&
+				(got != 2 || messages.GetAll()[0].GetEpoch() != 5 || !messages.GetAll()[0].GetLive() || !messages.GetAll()[1].GetFinal()) {
+				t.Errorf("got %v", messages)
 			}
 			w.mu.Lock()
 			defer w.mu.Unlock()

@@ -77,29 +77,29 @@ func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 		w.usage, w.opening = m, opening
 	}, func(w *world) {
 		l := w.link(1)
-		if said := w.usages(l); len(said) != 0 {
-			t.Errorf("before a measurement: %v", said)
+		if messages := w.usages(l); len(messages) != 0 {
+			t.Errorf("before a measurement: %v", messages)
 		}
 		for _, micro := range []int64{40, 50} {
 			m.measure(using(micro))
-			said := w.usages(l)
-			if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != micro ||
-				said[0].GetAgent().MicroCpu != nil || said[0].GetAge().AsDuration() != 0 {
-				t.Fatalf("got %v", said)
+			messages := w.usages(l)
+			if len(messages) != 1 || messages[0].GetMachine().GetMicroCpu() != micro ||
+				messages[0].GetAgent().MicroCpu != nil || messages[0].GetAge().AsDuration() != 0 {
+				t.Fatalf("got %v", messages)
 			}
-			if u := said[0]; !slices.Equal(u.GetHandle(), []uint32{31}) || !slices.Equal(u.GetMicroCpu(), []uint64{uint64(micro) + 1}) ||
+			if u := messages[0]; !slices.Equal(u.GetHandle(), []uint32{31}) || !slices.Equal(u.GetMicroCpu(), []uint64{uint64(micro) + 1}) ||
 				!slices.Equal(u.GetMemoryBytes(), []uint64{0}) {
 				t.Errorf("containers: %v", u)
 			}
 		}
 		time.Sleep(8 * time.Second)
-		if said := w.usages(l); len(said) != 0 {
-			t.Errorf("without a measurement: %v", said)
+		if messages := w.usages(l); len(messages) != 0 {
+			t.Errorf("without a measurement: %v", messages)
 		}
 		l.ended <- nil
-		said := w.usages(w.link(2))
-		if len(said) != 1 || said[0].GetMachine().GetMicroCpu() != 50 || said[0].GetAge().AsDuration() < 8*time.Second {
-			t.Errorf("a new session sent %v, want the newest measurement with its age", said)
+		messages := w.usages(w.link(2))
+		if len(messages) != 1 || messages[0].GetMachine().GetMicroCpu() != 50 || messages[0].GetAge().AsDuration() < 8*time.Second {
+			t.Errorf("a new session sent %v, want the newest measurement with its age", messages)
 		}
 	})
 }

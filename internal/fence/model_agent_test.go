@@ -16,16 +16,16 @@ type pageSlot struct {
 // modelNode simulates a machine with its kernel, agent and supervisors.
 type modelNode struct {
 	*machine
-	id       int         // index of the node's lease
-	life     Incarnation // Boot is not set
-	boot     int
-	session  int64          // survives reboots
-	stopped  map[int64]bool // stopped epochs; survives reboots
-	page     [modelSlots]pageSlot
-	agent    *agent
-	sups     []*sup
-	inflight []*launch
-	paused   bool
+	id          int         // index of the node's lease
+	incarnation Incarnation // Boot is not set
+	boot        int
+	session     int64          // survives reboots
+	stopped     map[int64]bool // stopped epochs; survives reboots
+	page        [modelSlots]pageSlot
+	agent       *agent
+	sups        []*sup
+	inflight    []*launch
+	paused      bool
 }
 
 // launch is a supervisor that is being started. The start completes even if the agent dies.
@@ -168,7 +168,7 @@ func (a *agent) hello() {
 	a.open, a.full, a.broken, a.number, a.helloAt = true, false, false, 0, n.clock()
 	a.holder.Begin(n.session)
 	a.holder.Sent(n.session, 0, n.clock())
-	h := Hello{Session: n.session, Incarnation: n.life}
+	h := Hello{Session: n.session, Incarnation: n.incarnation}
 	h.Boot = strconv.Itoa(n.boot)
 	a.send(func(r *run) { r.hello(n, h) })
 }

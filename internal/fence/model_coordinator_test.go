@@ -120,7 +120,7 @@ func (r *run) hello(n *modelNode, h Hello) {
 	r.open(n, h, r.on.clock())
 }
 
-func (r *run) open(n *modelNode, h Hello, heard time.Duration) {
+func (r *run) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	s := r.w.db
 	r.w.step(&r.process, r.w.between(ms/10, ms), func() {
 		o := r.grantors[n.id]
@@ -136,8 +136,8 @@ func (r *run) open(n *modelNode, h Hello, heard time.Duration) {
 		r.writeLease(n.id, rec, revision, func(rev int64, err error) {
 			switch {
 			case errors.Is(err, errConflict):
-				r.open(n, h, heard)
-			case err != nil || !o.Opened(heard, rec, rev):
+				r.open(n, h, receivedAt)
+			case err != nil || !o.Opened(receivedAt, rec, rev):
 				r.close(n, h.Session)
 			default:
 				r.w.logf("node %d session %d opened at %d, ttl %v", n.id, h.Session, rev, rec.TTL)
@@ -298,10 +298,10 @@ func (r *run) lead() {
 		w.commit(&r.process, same, end, func(int64, error) {})
 		return
 	case w.chance(w.f.drain * 0.2):
-		asked := v.stop == v.epoch
+		stopRequested := v.stop == v.epoch
 		w.commit(&r.process, same, func(s *snap, _ int64) {
 			s.stop = s.epoch
-			if asked { // cancel the drain
+			if stopRequested { // cancel the drain
 				s.stop = 0
 			}
 			if w.bug == bugRebound {

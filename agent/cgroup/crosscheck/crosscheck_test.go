@@ -155,7 +155,7 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		}
 	}
 	write(mountinfo, "41 31 0:38 / "+mount+" rw,relatime shared:7 - cgroup2 cgroup2 rw\n")
-	plant := func(path string) string {
+	createGroup := func(path string) string {
 		t.Helper()
 		at := filepath.Join(mount, path)
 		if err := os.MkdirAll(at, 0o755); err != nil {
@@ -174,18 +174,18 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		}
 		return at
 	}
-	plant("")
-	plant("/muster")
-	plant("/muster/8984b5214e72de0e") // the hash of the data directory
+	createGroup("")
+	createGroup("/muster")
+	createGroup("/muster/8984b5214e72de0e") // the hash of the data directory
 	m, err := cgroup.New(cgroup.Config{DataDir: "/var/lib/of a test", Mountinfo: mountinfo})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer m.Close()
 	pod := m.Pod("uid-1")
-	plant(strings.TrimPrefix(pod.Unified, mount))
+	createGroup(strings.TrimPrefix(pod.Unified, mount))
 	group := pod.Child("main")
-	plant(strings.TrimPrefix(group.Unified, mount))
+	createGroup(strings.TrimPrefix(group.Unified, mount))
 	if err := group.Limit(limits); err != nil {
 		t.Fatal(err)
 	}

@@ -315,7 +315,7 @@ func (n *Network) desired() *desired {
 	podIPs := n.addresses.Pods()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w := &desired{names: n.names, mark: bridgeAliasOf(n.cfg.ID, n.cfg.Node), cluster: n.state.Cluster, self: n.self}
+	w := &desired{names: n.names, bridgeAlias: bridgeAliasOf(n.cfg.ID, n.cfg.Node), cluster: n.state.Cluster, self: n.self}
 	w.podIPs = slices.Collect(maps.Values(podIPs))
 	for uid, ports := range n.state.Ports {
 		ip, ok := podIPs[uid]

@@ -167,10 +167,10 @@ func (k *kernel) apply(w *desired, st step) error {
 	}
 	switch st.do {
 	case cleanOldAgent:
-		of, _ := parseMark(l.Attrs().Alias)
+		of, _ := parseBridgeAlias(l.Attrs().Alias)
 		return k.clean(namesOf(of.id))
 	case setAlias:
-		return k.handle.LinkSetAlias(l, w.mark.String())
+		return k.handle.LinkSetAlias(l, w.bridgeAlias.String())
 	case setMTU:
 		return k.handle.LinkSetMTU(l, st.mtu)
 	case setUp:

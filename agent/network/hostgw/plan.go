@@ -106,7 +106,7 @@ func bridgeAliasOf(id, node string) bridgeAlias {
 
 func (m bridgeAlias) String() string { return "muster " + m.id + " " + m.node }
 
-func parseMark(s string) (m bridgeAlias, ok bool) {
+func parseBridgeAlias(s string) (m bridgeAlias, ok bool) {
 	_, err := fmt.Sscanf(s, "muster %s %s", &m.id, &m.node)
 	return m, err == nil && m.String() == s
 }
@@ -179,8 +179,8 @@ type table struct {
 // desired is the state that the kernel should have.
 type desired struct {
 	names
-	mark    bridgeAlias
-	cluster Cluster
+	bridgeAlias bridgeAlias
+	cluster     Cluster
 	// self is the node's own address.
 	self netip.Addr
 	// ports lists the host ports of all pods.
@@ -276,7 +276,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	case bridge.kind != "bridge":
 		return nil, []string{fmt.Sprintf("link %s is a %s, but this agent needs the name for its bridge: delete the link", w.bridge, bridge.kind)}
 	}
-	if bridge.alias != w.mark.String() {
+	if bridge.alias != w.bridgeAlias.String() {
 		steps = append(steps, step{do: setAlias, link: w.bridge})
 	}
 	gateway := netip.PrefixFrom(gatewayOf(own), own.Bits())
@@ -321,8 +321,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 // planOldAgents removes the networks that this node created with an earlier data directory, once their bridges have no pods.
 func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
-		of, ok := parseMark(l.alias)
-		if !ok || l.kind != "bridge" || of.node != w.mark.node || of.id == w.mark.id {
+		of, ok := parseBridgeAlias(l.alias)
+		if !ok || l.kind != "bridge" || of.node != w.bridgeAlias.node || of.id == w.bridgeAlias.id {
 			continue
 		}
 		if !slices.ContainsFunc(s.links, func(port link) bool { return port.master == l.name }) {

@@ -15,7 +15,7 @@ func ip(s string) netip.Addr     { return netip.MustParseAddr(s) }
 
 // node1 returns the desired state of the first of three nodes.
 func node1() *desired {
-	return &desired{names: namesOf("n1"), mark: bridgeAliasOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
+	return &desired{names: namesOf("n1"), bridgeAlias: bridgeAliasOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
 		Own: cidr("10.77.1.0/24"), All: cidr("10.77.0.0/16"), Nodes: []Node{
 			{"n2", ip("192.0.2.2"), cidr("10.77.2.0/24")}, {"n3", ip("192.0.2.3"), cidr("10.77.3.0/24")},
 		},
@@ -34,7 +34,7 @@ func bare(*desired) *observed {
 func settled(w *desired) *observed {
 	s := bare(w)
 	s.forwarding = true
-	s.links = append(s.links, link{name: w.bridge, kind: "bridge", alias: w.mark.String(), up: true, mtu: 9000}, podLinkOf(w, "a"))
+	s.links = append(s.links, link{name: w.bridge, kind: "bridge", alias: w.bridgeAlias.String(), up: true, mtu: 9000}, podLinkOf(w, "a"))
 	s.addresses = append(s.addresses, address{w.bridge, cidr("10.77.1.1/24")})
 	s.routes = append(s.routes, route{net: cidr("10.77.1.0/24"), link: w.bridge},
 		route{cidr("10.77.2.0/24"), ip("192.0.2.2"), "eth0", true}, route{cidr("10.77.3.0/24"), ip("192.0.2.3"), "eth0", true})
