@@ -122,7 +122,10 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 
 func TestHelpAndCompletionPrintOutput(t *testing.T) {
 	s := newShell(t)
-	for _, line := range []string{"--help", "get -h", "exec --help", "probe history --help", "dev kill --help", "completion bash", "coordinator --help", "agent --help", "loadtest probes --help"} {
+	for _, line := range []string{
+		"--help", "get -h", "exec --help", "probe history --help", "dev kill --help", "completion bash",
+		"coordinator --help", "agent --help", "loadtest probes --help",
+	} {
 		if out := s.ok(strings.Fields(line)...); len(out) < 40 {
 			t.Errorf("%s says only %q", line, out)
 		}
@@ -146,7 +149,8 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 				t.Errorf("%s: the example %q is not indented by two blanks", c.CommandPath(), line)
 			}
 		}
-		if !strings.Contains(c.Example, c.CommandPath()+" ") && !strings.HasSuffix(c.Example, c.CommandPath()) && !strings.Contains(c.Example, c.CommandPath()+"\n") {
+		if !strings.Contains(c.Example, c.CommandPath()+" ") && !strings.HasSuffix(c.Example, c.CommandPath()) &&
+			!strings.Contains(c.Example, c.CommandPath()+"\n") {
 			t.Errorf("%s: its example is of something else:\n%s", c.CommandPath(), c.Example)
 		}
 	}
@@ -193,7 +197,9 @@ func TestServerSettingsPrecedence(t *testing.T) {
 	}
 	s.env["MUSTER_COORDINATOR_AGENT_GRACE"] = "9s"
 	out := s.ok("coordinator", "--name", "from-flag", "--config-file", file, "--print-config")
-	for _, want := range []string{"lease-ttl 7s file " + file, "agent-grace 9s environment MUSTER_COORDINATOR_AGENT_GRACE", "name from-flag flag", "listen :7700 default"} {
+	for _, want := range []string{
+		"lease-ttl 7s file " + file, "agent-grace 9s environment MUSTER_COORDINATOR_AGENT_GRACE", "name from-flag flag", "listen :7700 default",
+	} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 			t.Errorf("--print-config lacks %q:\n%s", want, out)
 		}

@@ -135,7 +135,8 @@ func TestSystemdRestartsAfterPanicButNotAfterConfigError(t *testing.T) {
 			t.Errorf("%s without settings: %+v, under systemd %+v", f.command, byHand, bySystemd)
 		}
 		u := unit(t, f.command)
-		if got, want := u["Service.RestartPreventExitStatus"], strconv.Itoa(bySystemd.status); !slices.Equal(got, []string{want}) || !slices.Equal(u["Service.Restart"], []string{"always"}) {
+		if got, want := u["Service.RestartPreventExitStatus"], strconv.Itoa(bySystemd.status); !slices.Equal(got, []string{want}) ||
+			!slices.Equal(u["Service.Restart"], []string{"always"}) {
 			t.Errorf("%s: restarted %v but for status %v, want always but for %s", f.command, u["Service.Restart"], got, want)
 		}
 	}
@@ -153,7 +154,8 @@ func TestDamagedStorePreventsRestartBySystemd(t *testing.T) {
 	}
 	s.env["NOTIFY_SOCKET"] = filepath.Join(dir, "none")
 	a := s.run("coordinator", "--data-dir", dir, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0")
-	if a.status != cli.ExitConfig || strings.Count(a.stderr, "\n") != 1 || !strings.Contains(a.stderr, dir) || !strings.Contains(a.stderr, "muster snapshot restore") {
+	if a.status != cli.ExitConfig || strings.Count(a.stderr, "\n") != 1 || !strings.Contains(a.stderr, dir) ||
+		!strings.Contains(a.stderr, "muster snapshot restore") {
 		t.Errorf("exit %d: %s", a.status, a.stderr)
 	}
 }

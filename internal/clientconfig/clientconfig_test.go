@@ -122,7 +122,9 @@ func withCertificates(t *testing.T) Context {
 	text := func(kind string, der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 	}
-	return Context{Name: "a", Server: "h:1", CA: text("CERTIFICATE", cert), Certificate: text("CERTIFICATE", cert), Key: text("PRIVATE KEY", private)}
+	return Context{
+		Name: "a", Server: "h:1", CA: text("CERTIFICATE", cert), Certificate: text("CERTIFICATE", cert), Key: text("PRIVATE KEY", private),
+	}
 }
 
 func TestKeepaliveDetectsSilentServer(t *testing.T) {

@@ -101,7 +101,10 @@ func TestErrorsNameTheSetting(t *testing.T) {
 	for _, row := range []struct{ name, file, env, want string }{
 		{"misspelt in the file", "data-dri: x", "", "data-dri: no such setting (did you mean data-dir?)"},
 		{"nothing like it", "zzzzzzzzzzz: x", "", "zzzzzzzzzzz: no such setting"},
-		{"misspelt in the environment", "", "MUSTER_AGENT_DATADIR=x", "MUSTER_AGENT_DATADIR: no such setting (did you mean MUSTER_AGENT_DATA_DIR?)"},
+		{
+			"misspelt in the environment", "", "MUSTER_AGENT_DATADIR=x",
+			"MUSTER_AGENT_DATADIR: no such setting (did you mean MUSTER_AGENT_DATA_DIR?)",
+		},
 		{"wrong case in the environment", "", "MUSTER_AGENT_data_dir=x", "no such setting"},
 		{"twice", "max-pods: 1\nmax-pods: 2", "", "max-pods"},
 		{"nested", "data-dir: {a: b}", "", "data-dir: a map"},
@@ -149,7 +152,9 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 	if strings.Contains(out, "hush") || !strings.Contains(out, "(secret)") {
 		t.Errorf("printed:\n%s", out)
 	}
-	for _, want := range []string{"data-dir               \"\"", "lease-ttl              10s", "environment MUSTER_AGENT_TOKEN", "[default:1]"} {
+	for _, want := range []string{
+		"data-dir               \"\"", "lease-ttl              10s", "environment MUSTER_AGENT_TOKEN", "[default:1]",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in:\n%s", want, out)
 		}

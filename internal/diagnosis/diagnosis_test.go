@@ -22,17 +22,24 @@ func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 			sc.Liveness = &spec.Probe{Period: time.Second, Timeout: time.Second, FailureThreshold: 1}
 			sc.Readiness, sc.Startup = sc.Liveness, sc.Liveness
 		}
-		f := &Input{Now: now, Pod: &spec.Pod{Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: spec.PodSpec{Containers: []spec.Container{sc}}},
+		f := &Input{Now: now, Pod: &spec.Pod{
+			Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: spec.PodSpec{Containers: []spec.Container{sc}},
+		},
 			Node: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "node"), FromAgent: rapid.Bool().Draw(t, "asked")}
 		if rapid.Bool().Draw(t, "deleting") {
 			f.Pod.DeleteTime = moment.Draw(t, "deleted")
 		}
 		f.Status.Phase = rapid.SampledFrom([]spec.Phase{"", spec.PhasePending, spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase")
 		if rapid.Bool().Draw(t, "judged") {
-			f.NodeStatus = &spec.NodeStatus{Verdict: rapid.SampledFrom([]spec.Verdict{spec.VerdictReady, spec.VerdictLost}).Draw(t, "verdict"), Since: now}
+			f.NodeStatus = &spec.NodeStatus{
+				Verdict: rapid.SampledFrom([]spec.Verdict{spec.VerdictReady, spec.VerdictLost}).Draw(t, "verdict"), Since: now,
+			}
 		}
 		if rapid.Bool().Draw(t, "seen") {
-			st := spec.ContainerStatus{Name: "c", Restarts: int32(rapid.IntRange(0, 3).Draw(t, "restarts")), Started: rapid.Bool().Draw(t, "started"), Ready: rapid.Bool().Draw(t, "ready")}
+			st := spec.ContainerStatus{
+				Name: "c", Restarts: int32(rapid.IntRange(0, 3).Draw(t, "restarts")),
+				Started: rapid.Bool().Draw(t, "started"), Ready: rapid.Bool().Draw(t, "ready"),
+			}
 			switch rapid.IntRange(0, 3).Draw(t, "state") {
 			case 1:
 				st.State.Running = &spec.Running{StartedAt: moment.Draw(t, "since")}
@@ -58,12 +65,19 @@ func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 				e.Terminations = append(e.Terminations, end)
 			}
 			for range rapid.IntRange(0, 100).Draw(t, "results") {
-				e.Results = append(e.Results, spec.ProbeAttempt{ID: spec.ProbeID{Container: "c", Kind: spec.Liveness}, Attempt: spec.Attempt{Start: now, Result: spec.ResultFailure}})
+				e.Results = append(e.Results, spec.ProbeAttempt{
+					ID: spec.ProbeID{Container: "c", Kind: spec.Liveness}, Attempt: spec.Attempt{Start: now, Result: spec.ResultFailure},
+				})
 			}
 			f.Histories = []spec.ContainerHistory{e}
 		}
 		if rapid.Bool().Draw(t, "moved") {
-			f.Moves = []spec.Failover{{From: "a", To: rapid.SampledFrom([]string{"", "b"}).Draw(t, "to"), Time: moment.Draw(t, "moved at"), Phases: spec.FailoverPhases{Ready: -1}}}
+			f.Moves = []spec.Failover{
+				{
+					From: "a", To: rapid.SampledFrom([]string{"", "b"}).Draw(t, "to"),
+					Time: moment.Draw(t, "moved at"), Phases: spec.FailoverPhases{Ready: -1},
+				},
+			}
 		}
 		s := Diagnose(f)
 		if s.Kind < Healthy || s.Kind > Finished || s.Summary == "" || len(s.Steps) > MaxSteps {

@@ -32,20 +32,28 @@ func TestRules(t *testing.T) {
 		change func(*spec.Pod)
 		want   []string
 	}{
-		"a good one":                           {live(get("/healthz")), nil},
-		"no liveness":                          {live(nil), []string{"no-liveness"}},
-		"no liveness with restartPolicy Never": {func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil},
-		"no liveness of an init container":     {func(p *spec.Pod) { p.Spec.InitContainers = []spec.Container{{Name: "i"}} }, nil},
+		"a good one":  {live(get("/healthz")), nil},
+		"no liveness": {live(nil), []string{"no-liveness"}},
+		"no liveness with restartPolicy Never": {
+			func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil,
+		},
+		"no liveness of an init container": {func(p *spec.Pod) { p.Spec.InitContainers = []spec.Container{{Name: "i"}} }, nil},
 		"no liveness of a sidecar": {func(p *spec.Pod) {
 			p.Spec.InitContainers = []spec.Container{{Name: "i", RestartPolicy: spec.RestartAlways}}
 		}, []string{"no-liveness"}},
-		"liveness and readiness alike":        {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/healthz") }, []string{"same-question"}},
-		"liveness and readiness apart":        {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready") }, nil},
-		"liveness asks for readiness":         {live(get("/api/readyz?verbose")), []string{"liveness-asks-dependencies"}},
-		"a word within a word":                {live(get("/already/dbx")), nil},
-		"liveness elsewhere":                  {live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "10.0.0.1" })), []string{"liveness-elsewhere"}},
-		"liveness on loopback":                {live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "127.0.0.1" })), nil},
-		"a time-out of the period":            {live(with(get("/healthz"), func(p *spec.Probe) { p.Timeout = 10 * time.Second })), []string{"timeout-not-below-period"}},
+		"liveness and readiness alike": {
+			func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/healthz") }, []string{"same-question"},
+		},
+		"liveness and readiness apart": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready") }, nil},
+		"liveness asks for readiness":  {live(get("/api/readyz?verbose")), []string{"liveness-asks-dependencies"}},
+		"a word within a word":         {live(get("/already/dbx")), nil},
+		"liveness elsewhere": {
+			live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "10.0.0.1" })), []string{"liveness-elsewhere"},
+		},
+		"liveness on loopback": {live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "127.0.0.1" })), nil},
+		"a time-out of the period": {
+			live(with(get("/healthz"), func(p *spec.Probe) { p.Timeout = 10 * time.Second })), []string{"timeout-not-below-period"},
+		},
 		"a time-out and a period of a second": {live(with(get("/healthz"), func(p *spec.Probe) { p.Period = time.Second })), nil},
 		"alike, but liveness waits": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
@@ -65,8 +73,12 @@ func TestRules(t *testing.T) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.FailureThreshold, c.Startup = 30, get("/healthz")
 		}, nil},
-		"so many that it takes ten minutes": {live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 61 })), []string{"slow-restart"}},
-		"a long delay":                      {live(with(get("/healthz"), func(p *spec.Probe) { p.InitialDelay = 120 * time.Second })), []string{"delay-for-start"}},
+		"so many that it takes ten minutes": {
+			live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 61 })), []string{"slow-restart"},
+		},
+		"a long delay": {
+			live(with(get("/healthz"), func(p *spec.Probe) { p.InitialDelay = 120 * time.Second })), []string{"delay-for-start"},
+		},
 		"a long delay with a startup probe": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.InitialDelay, c.Startup = time.Minute, get("/healthz")
@@ -74,7 +86,9 @@ func TestRules(t *testing.T) {
 		"a readiness that asks dependencies": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready/db") }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := &spec.Pod{Spec: spec.PodSpec{TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Liveness: get("/healthz")}}}}
+			p := &spec.Pod{
+				Spec: spec.PodSpec{TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Liveness: get("/healthz")}}},
+			}
 			tc.change(p)
 			spec.DefaultPod(p)
 			var got []string

@@ -24,7 +24,8 @@ func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
 	}
 	s := newShell(t, newFake())
 	pod := func(name string, size int) string {
-		return fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec: {containers: [{name: c, command: [x]}]}\n# %s\n", name, strings.Repeat("x", size))
+		return fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec: {containers: [{name: c, command: [x]}]}\n# %s\n",
+			name, strings.Repeat("x", size))
 	}
 	apply := func(text string) result {
 		file := filepath.Join(t.TempDir(), "f.yaml")
@@ -151,7 +152,8 @@ func TestAPodOfADeploymentIsNotReplaced(t *testing.T) {
 	s := newShell(t, f)
 	text := strings.Replace(s.ok("get", "pod", "owned", "-o", "yaml"), `"8080"`, `"9090"`, 1)
 	a := s.runWith(text, "apply", "--replace", "-f", "-")
-	if a.status != 1 || a.stderr != "stdin:document 1: pod/owned: it belongs to deployment/site, which would create another pod: change the owner instead\n" {
+	if a.status != 1 ||
+		a.stderr != "stdin:document 1: pod/owned: it belongs to deployment/site, which would create another pod: change the owner instead\n" {
 		t.Errorf("%+v", a)
 	}
 }

@@ -246,13 +246,16 @@ func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 	down := target
 	down.Server = "127.0.0.1:1"
 	set(down)
-	if a := s.run("status"); a.status != 1 || a.stderr != `cannot reach 127.0.0.1:1 (context "test"): connection refused: is it running? start one with "muster dev", or pass --context`+"\n" {
+	if a := s.run("status"); a.status != 1 ||
+		a.stderr != `cannot reach 127.0.0.1:1 (context "test"): connection refused: is it running? start one with "muster `+
+			`dev", or pass --context`+"\n" {
 		t.Errorf("closed port: %d %q", a.status, a.stderr)
 	}
 	other := newFake().start(t)
 	other.Server = target.Server
 	set(other)
-	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, "does not accept this context's certificates, or is another cluster") || strings.Count(a.stderr, "\n") != 1 {
+	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr,
+		"does not accept this context's certificates, or is another cluster") || strings.Count(a.stderr, "\n") != 1 {
 		t.Errorf("another cluster's certificates: %d %q", a.status, a.stderr)
 	}
 	broken := target
@@ -329,8 +332,10 @@ func TestTypesHaveKubectlsNames(t *testing.T) {
 
 func TestAgesHaveTwoUnitsAtMost(t *testing.T) {
 	for d, want := range map[time.Duration]string{
-		-time.Second: "0s", 0: "0s", 119 * time.Second: "119s", 2 * time.Minute: "2m", 190 * time.Second: "3m10s", 15*time.Minute + time.Second: "15m",
-		179 * time.Minute: "179m", 3*time.Hour + 5*time.Minute: "3h5m", 20*time.Hour + 5*time.Minute: "20h", 49 * time.Hour: "2d1h", 400 * time.Hour: "16d",
+		-time.Second: "0s", 0: "0s", 119 * time.Second: "119s", 2 * time.Minute: "2m",
+		190 * time.Second: "3m10s", 15*time.Minute + time.Second: "15m",
+		179 * time.Minute: "179m", 3*time.Hour + 5*time.Minute: "3h5m", 20*time.Hour + 5*time.Minute: "20h",
+		49 * time.Hour: "2d1h", 400 * time.Hour: "16d",
 	} {
 		if got := display.Duration(d); got != want {
 			t.Errorf("display.Duration(%v) = %s, want %s", d, got, want)
@@ -343,7 +348,9 @@ func TestPodStatusColumn(t *testing.T) {
 		return &musterv1.ContainerState{State: &musterv1.ContainerState_Waiting{Waiting: &musterv1.ContainerWaiting{Reason: r}}}
 	}
 	ended := func(code, signal int32, r string) *musterv1.ContainerState {
-		return &musterv1.ContainerState{State: &musterv1.ContainerState_Terminated{Terminated: &musterv1.ContainerTerminated{ExitCode: code, Signal: signal, Reason: r}}}
+		return &musterv1.ContainerState{
+			State: &musterv1.ContainerState_Terminated{Terminated: &musterv1.ContainerTerminated{ExitCode: code, Signal: signal, Reason: r}},
+		}
 	}
 	for want, change := range map[string]func(*musterv1.Pod){
 		"Running": func(*musterv1.Pod) {},

@@ -37,14 +37,19 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 		}
 	}
 	sameWords(t, "--show-labels", s.ok("get", "pods", "--show-labels"), "NAME READY STATUS RESTARTS AGE LABELS",
-		"a-late 0/1 Pending 0 15m app=late,example.com/tier=back", "web 1/1 Running 2 (12m ago) 15m app=web", "web2 0/1 Running 2 (12m ago) 15m app=web")
-	sameWords(t, "-L", s.ok("get", "pods", "a-late", "-L", "app,example.com/tier"), "NAME READY STATUS RESTARTS AGE APP TIER", "a-late 0/1 Pending 0 15m late back")
+		"a-late 0/1 Pending 0 15m app=late,example.com/tier=back", "web 1/1 Running 2 (12m ago) 15m app=web",
+		"web2 0/1 Running 2 (12m ago) 15m app=web")
+	sameWords(t, "-L", s.ok("get", "pods", "a-late", "-L", "app,example.com/tier"),
+		"NAME READY STATUS RESTARTS AGE APP TIER", "a-late 0/1 Pending 0 15m late back")
 	sameWords(t, "--no-headers", s.ok("get", "pods", "web", "--no-headers"), "web 1/1 Running 2 (12m ago) 15m")
-	sameWords(t, "get all", s.ok("get", "all"), "NAME READY STATUS RESTARTS AGE", "pod/a-late 0/1 Pending 0 15m", "pod/web 1/1 Running 2 (12m ago) 15m", "pod/web2 0/1 Running 2 (12m ago) 15m",
+	sameWords(t, "get all", s.ok("get", "all"), "NAME READY STATUS RESTARTS AGE", "pod/a-late 0/1 Pending 0 15m",
+		"pod/web 1/1 Running 2 (12m ago) 15m", "pod/web2 0/1 Running 2 (12m ago) 15m",
 		"", "NAME READY UP-TO-DATE AVAILABLE AGE", "deployment/site 2/3 3 2 60m")
-	sameWords(t, "custom-columns", s.ok("get", "pods", "-o", "custom-columns=NAME:.metadata.name,NODE:.spec.nodeName,READY:.status.containerStatuses[*].ready"),
+	sameWords(t, "custom-columns",
+		s.ok("get", "pods", "-o", "custom-columns=NAME:.metadata.name,NODE:.spec.nodeName,READY:.status.containerStatuses[*].ready"),
 		"NAME NODE READY", "a-late <none> <none>", "web n1 true", "web2 n2 false")
-	sameWords(t, "custom-columns of any kind", s.ok("get", "probes", "-o", "custom-columns=P:.pod.name,V:{.verdict}", "--no-headers"), "web failure", "web unknown")
+	sameWords(t, "custom-columns of any kind", s.ok("get", "probes", "-o", "custom-columns=P:.pod.name,V:{.verdict}", "--no-headers"),
+		"web failure", "web unknown")
 	file := filepath.Join(t.TempDir(), "template")
 	if err := os.WriteFile(file, []byte("{.items[*].metadata.name}\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -55,24 +60,27 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 	if a := s.run("get", "pod", "nope", "--ignore-not-found"); a != (result{}) {
 		t.Errorf("--ignore-not-found: %+v", a)
 	}
-	if a := s.run("get", "pod", "nope", "web", "--ignore-not-found", "-o", "name"); a.status != 0 || a.stdout != "pod/web\n" || a.stderr != "" {
+	if a := s.run("get", "pod", "nope", "web", "--ignore-not-found", "-o", "name"); a.status != 0 ||
+		a.stdout != "pod/web\n" || a.stderr != "" {
 		t.Errorf("--ignore-not-found of two: %+v", a)
 	}
-	if a := s.run("get", "all", "-n", "none"); a.status != 0 || a.stderr != "no pods, services, deployments in namespace \"none\" (-A shows all)\n" {
+	if a := s.run("get", "all", "-n", "none"); a.status != 0 ||
+		a.stderr != "no pods, services, deployments in namespace \"none\" (-A shows all)\n" {
 		t.Errorf("nothing of all: %+v", a)
 	}
 	for line, want := range map[string]string{
-		"get pods --field-selector spec.hostNetwork=true": "pods are not selected by spec.hostNetwork: want one of metadata.name, metadata.namespace, spec.nodeName, status.phase",
-		"get nodes --field-selector spec.nodeName=n1":     "nodes are not selected by spec.nodeName",
-		"get members --field-selector metadata.name=n1":   "members have no such fields",
-		"get pods --field-selector frob":                  "want FIELD=VALUE",
-		"get pods --sort-by {.a[}":                        "--sort-by: jsonpath",
-		"get pods -L a//b":                                "-L \"a//b\"",
-		"get pods -o custom-columns=NAME":                 "want NAME:JSONPATH",
-		"get pods -o custom-columns":                      "want NAME:JSONPATH",
-		"get pods -o jsonpath-file":                       "want -o jsonpath-file=FILE",
-		"get pods -o wide=x":                              "want -o wide, which takes no value",
-		"get all web":                                     "cannot be used with a name",
+		"get pods --field-selector spec.hostNetwork=true": "pods are not selected by spec.hostNetwork: want one of " +
+			"metadata.name, metadata.namespace, spec.nodeName, status.phase",
+		"get nodes --field-selector spec.nodeName=n1":   "nodes are not selected by spec.nodeName",
+		"get members --field-selector metadata.name=n1": "members have no such fields",
+		"get pods --field-selector frob":                "want FIELD=VALUE",
+		"get pods --sort-by {.a[}":                      "--sort-by: jsonpath",
+		"get pods -L a//b":                              "-L \"a//b\"",
+		"get pods -o custom-columns=NAME":               "want NAME:JSONPATH",
+		"get pods -o custom-columns":                    "want NAME:JSONPATH",
+		"get pods -o jsonpath-file":                     "want -o jsonpath-file=FILE",
+		"get pods -o wide=x":                            "want -o wide, which takes no value",
+		"get all web":                                   "cannot be used with a name",
 	} {
 		if a := s.run(strings.Fields(line)...); a.status != 2 || !strings.Contains(a.stderr, want) || a.stdout != "" {
 			t.Errorf("%s: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)

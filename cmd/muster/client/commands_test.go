@@ -49,7 +49,8 @@ func aCluster() *fake {
 		Spec: &musterv1.DeploymentSpec{
 			Replicas: &three, Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
 			Template: &musterv1.PodTemplate{Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{
-				RestartPolicy: musterv1.RestartPolicy_RESTART_POLICY_ALWAYS, Containers: []*musterv1.Container{{Name: "main", Command: []string{"serve"}}},
+				RestartPolicy: musterv1.RestartPolicy_RESTART_POLICY_ALWAYS,
+				Containers:    []*musterv1.Container{{Name: "main", Command: []string{"serve"}}},
 			}},
 		},
 		Status: &musterv1.DeploymentStatus{Replicas: 3, ReadyReplicas: 2, UpdatedReplicas: 3, AvailableReplicas: 2,
@@ -61,34 +62,45 @@ func aCluster() *fake {
 			Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Member: "alive", Since: ago(time.Minute)},
 			Lease:  &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_OPEN}},
 		{Meta: &musterv1.ObjectMeta{Name: "n2", CreateTime: ago(time.Hour)}, Unschedulable: true,
-			Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST, Member: "dead", Cause: "dead in gossip, no renewals", Since: ago(time.Minute)},
-			Lease:  &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_SEALED}},
+			Status: &musterv1.NodeStatus{
+				Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST, Member: "dead", Cause: "dead in gossip, no renewals", Since: ago(time.Minute),
+			},
+			Lease: &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_SEALED}},
 	}
 	f.events = []*musterv1.Event{{
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "web.1"}, Type: "Warning", Reason: "Unhealthy", Message: "Liveness probe failed:\nno",
-		Involved: &musterv1.ObjectReference{Kind: "Pod", Namespace: "default", Name: "web"}, Count: 3, FirstTime: minutesAgo(14), LastTime: minutesAgo(11), Source: "agent", Node: "n1",
+		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "web.1"}, Type: "Warning",
+		Reason: "Unhealthy", Message: "Liveness probe failed:\nno",
+		Involved: &musterv1.ObjectReference{Kind: "Pod", Namespace: "default", Name: "web"}, Count: 3,
+		FirstTime: minutesAgo(14), LastTime: minutesAgo(11), Source: "agent", Node: "n1",
 	}, {
 		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "n2.1"}, Type: "Normal", Reason: "Lost", Message: "lost",
 		Involved: &musterv1.ObjectReference{Kind: "Node", Name: "n2"}, Count: 1, LastTime: minutesAgo(11),
 	}}
 	attempt := &musterv1.ProbeAttempt{
-		Time: timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Instance: "process://1",
-		Outcome: musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE, Result: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Duration: seconds(0.0012), Cpu: seconds(0.00005), Output: "HTTP probe failed with statuscode: 500\n<&>",
+		Time: timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), Container: "main",
+		Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Instance: "process://1",
+		Outcome: musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE, Result: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Duration: seconds(0.0012),
+		Cpu: seconds(0.00005), Output: "HTTP probe failed with statuscode: 500\n<&>",
 	}
 	f.results = []*musterv1.ProbeAttempt{attempt}
 	f.probes = []*musterv1.ProbeState{
-		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Handler: "httpGet", Node: "n1",
+		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
+			Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Handler: "httpGet", Node: "n1",
 			Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Since: minutesAgo(13), RunLength: 4, Last: attempt, Period: seconds(1)},
-		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: "exec",
+		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
+			Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: "exec",
 			Verdict: musterv1.ProbeResult_PROBE_RESULT_UNKNOWN, Since: minutesAgo(13), Period: seconds(0.2), ErroredReason: "no such file"},
 	}
 	f.failovers = []*musterv1.Failover{{
-		Id: "f1", Cause: "Lost", Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED, Namespace: "default", Pod: "web", Uid: "uid-web", From: "n2", To: "n1", Time: minutesAgo(12),
+		Id: "f1", Cause: "Lost", Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED, Namespace: "default",
+		Pod: "web", Uid: "uid-web", From: "n2", To: "n1", Time: minutesAgo(12),
 		Phases: &musterv1.FailoverPhases{Detect: seconds(1.5), Confirm: seconds(0.25), Fence: seconds(4), Place: seconds(0.001)},
 	}}
 	f.status = &musterv1.GetStatusResponse{
-		Version: "0.1.0", ClusterId: "c1", Leader: "coordinator-1", Revision: 42, Nodes: map[string]int32{"Ready": 1, "Lost": 1}, Pods: map[string]int32{"Running": 3},
-		Frozen: true, FrozenReason: "2 of 2 nodes are silent", Writable: true, LeaseTtl: seconds(5), Warnings: []string{"the disk is nearly full"},
+		Version: "0.1.0", ClusterId: "c1", Leader: "coordinator-1", Revision: 42,
+		Nodes: map[string]int32{"Ready": 1, "Lost": 1}, Pods: map[string]int32{"Running": 3},
+		Frozen: true, FrozenReason: "2 of 2 nodes are silent", Writable: true, LeaseTtl: seconds(5),
+		Warnings: []string{"the disk is nearly full"},
 	}
 	return f
 }
@@ -102,31 +114,38 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 		"data db 1/1 Running 2 (12m ago) 15m 127.77.1.1 n1 fenced",
 		"default web 1/1 Running 2 (12m ago) 15m 127.77.1.1 n1 fenced",
 		"default web2 0/1 Running 2 (12m ago) 15m 127.77.1.1 n2 fenced")
-	sameWords(t, "get pods -n -l", s.ok("get", "pods", "--namespace=data", "-l", "app=db"), "NAME READY STATUS RESTARTS AGE", "db 1/1 Running 2 (12m ago) 15m")
+	sameWords(t, "get pods -n -l", s.ok("get", "pods", "--namespace=data", "-l", "app=db"),
+		"NAME READY STATUS RESTARTS AGE", "db 1/1 Running 2 (12m ago) 15m")
 	sameWords(t, "get deploy", s.ok("get", "deploy", "-owide"),
 		"NAME READY UP-TO-DATE AVAILABLE AGE CONTAINERS SELECTOR GUARD", "site 2/3 3 2 60m main app=web on")
 	sameWords(t, "get nodes", s.ok("get", "nodes"),
 		"NAME STATUS LEASE PODS ISOLATION AGE", "n1 Ready open 2 full 60m", "n2 Lost,SchedulingDisabled sealed 0 <none> 60m")
 	sameWords(t, "get events", s.ok("get", "events"),
 		"LAST SEEN TYPE REASON OBJECT MESSAGE", "11m Warning Unhealthy pod/web Liveness probe failed: no", "11m Normal Lost node/n2 lost")
-	sameWords(t, "get events --for", s.ok("get", "events", "--for", "node/n2"), "LAST SEEN TYPE REASON OBJECT MESSAGE", "11m Normal Lost node/n2 lost")
+	sameWords(t, "get events --for", s.ok("get", "events", "--for", "node/n2"),
+		"LAST SEEN TYPE REASON OBJECT MESSAGE", "11m Normal Lost node/n2 lost")
 	sameWords(t, "get probes", s.ok("get", "probes"),
 		"POD CONTAINER KIND HANDLER VERDICT SINCE LAST",
 		"web main liveness httpGet failure 13m failure in 1.2ms: HTTP probe failed with statuscode: 500 <&>",
 		"web main readiness exec unknown 13m errored: no such file")
 	sameWords(t, "get probes --failing", s.ok("get", "probes", "--failing"),
-		"POD CONTAINER KIND HANDLER VERDICT SINCE LAST", "web main liveness httpGet failure 13m failure in 1.2ms: HTTP probe failed with statuscode: 500 <&>")
+		"POD CONTAINER KIND HANDLER VERDICT SINCE LAST",
+		"web main liveness httpGet failure 13m failure in 1.2ms: HTTP probe failed with statuscode: 500 <&>")
 	sameWords(t, "get failovers", s.ok("get", "failovers"),
-		"POD CLASS FROM TO CAUSE DETECT CONFIRM FENCE PLACE DELIVER START READY TOTAL AGE", "web fenced n2 n1 Lost 1.5s 250ms 4s 1ms - - - 5.751s 12m")
+		"POD CLASS FROM TO CAUSE DETECT CONFIRM FENCE PLACE DELIVER START READY TOTAL AGE",
+		"web fenced n2 n1 Lost 1.5s 250ms 4s 1ms - - - 5.751s 12m")
 	sameWords(t, "get pods,nodes", s.ok("get", "pod/web", "node/n1"),
-		"NAME READY STATUS RESTARTS AGE", "pod/web 1/1 Running 2 (12m ago) 15m", "", "NAME STATUS LEASE PODS ISOLATION AGE", "node/n1 Ready open 2 full 60m")
+		"NAME READY STATUS RESTARTS AGE", "pod/web 1/1 Running 2 (12m ago) 15m", "",
+		"NAME STATUS LEASE PODS ISOLATION AGE", "node/n1 Ready open 2 full 60m")
 	if got := s.ok("get", "pods", "-A", "-o", "name"); got != "pod/db\npod/web\npod/web2\n" {
 		t.Errorf("-o name: %q", got)
 	}
-	if a := s.run("get", "pods", "-n", "none"); a.status != 0 || a.stdout != "" || a.stderr != "no pods in namespace \"none\" (-A shows all)\n" {
+	if a := s.run("get", "pods", "-n", "none"); a.status != 0 || a.stdout != "" ||
+		a.stderr != "no pods in namespace \"none\" (-A shows all)\n" {
 		t.Errorf("nothing there: %+v", a)
 	}
-	if a := s.run("get", "pods", "web", "nope"); a.status != 1 || !strings.Contains(a.stdout, "web ") || !strings.Contains(a.stderr, `pod "nope" not found`) {
+	if a := s.run("get", "pods", "web", "nope"); a.status != 1 || !strings.Contains(a.stdout, "web ") ||
+		!strings.Contains(a.stderr, `pod "nope" not found`) {
 		t.Errorf("one of two is there: %+v", a)
 	}
 }
@@ -149,7 +168,9 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 		t.Errorf("no List: %v", list)
 	}
 	probe := list["items"].([]any)[0].(map[string]any)
-	for _, key := range []string{"pod", "container", "kind", "handler", "verdict", "since", "run_length", "last", "period_ms", "errored_reason"} {
+	for _, key := range []string{
+		"pod", "container", "kind", "handler", "verdict", "since", "run_length", "last", "period_ms", "errored_reason",
+	} {
 		if _, ok := probe[key]; !ok {
 			t.Errorf("a probe has no %s: %v", key, probe)
 		}
@@ -168,16 +189,19 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	if got := s.ok("probe", "history", "web", "-o", "json"); got != want {
 		t.Errorf("probe history: %s want %s", got, want)
 	}
-	sameWords(t, "probe history", strings.Join(strings.Split(s.ok("probe", "history", "pod/web"), "\n")[:1], "\n")+"\n", "TIME CONTAINER KIND OUTCOME RESULT DURATION CPU LAG OUTPUT")
+	sameWords(t, "probe history", strings.Join(strings.Split(s.ok("probe", "history", "pod/web"), "\n")[:1], "\n")+"\n",
+		"TIME CONTAINER KIND OUTCOME RESULT DURATION CPU LAG OUTPUT")
 	s.ok("probe", "history", "web", "-c", "main", "--kind=startup", "--limit", "7")
 	calls := called[*musterv1.ListProbeResultsRequest](f)
-	if c := calls[len(calls)-1]; c.GetContainer() != "main" || c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP || c.GetLimit() != 7 || c.GetNamespace() != "default" {
+	if c := calls[len(calls)-1]; c.GetContainer() != "main" || c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP ||
+		c.GetLimit() != 7 || c.GetNamespace() != "default" {
 		t.Errorf("asked for %v", c)
 	}
 
 	fo := decode[struct{ Items []map[string]any }](t, s.ok("get", "failovers", "-ojson")).Items[0]
 	phases := fo["phases_ms"].(map[string]any)
-	if fo["id"] != "f1" || fo["node"] != "n2" || fo["cause"] != "Lost" || fo["class"] != "fenced" || fo["pod"] != "web" || fo["from"] != "n2" || fo["to"] != "n1" || fo["total_ms"] != 5751.0 {
+	if fo["id"] != "f1" || fo["node"] != "n2" || fo["cause"] != "Lost" || fo["class"] != "fenced" || fo["pod"] != "web" ||
+		fo["from"] != "n2" || fo["to"] != "n1" || fo["total_ms"] != 5751.0 {
 		t.Errorf("failover = %v", fo)
 	}
 	if len(phases) != 7 || phases["detect"] != 1500.0 || phases["fence"] != 4000.0 || phases["start"] != nil || phases["ready"] != nil {
@@ -191,7 +215,10 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 func TestStatusAsTextAndJSON(t *testing.T) {
 	s := newShell(t, aCluster())
 	out := s.ok("status")
-	for _, want := range []string{"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready", `FROZEN: 2 of 2 nodes are silent (run "muster resume" to continue)`, "writable, revision 42", "warning:  the disk is nearly full"} {
+	for _, want := range []string{
+		"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready", `FROZEN: 2 of 2 nodes are silent (run "muster resume" to continue)`,
+		"writable, revision 42", "warning:  the disk is nearly full",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("status lacks %q:\n%s", want, out)
 		}
@@ -237,13 +264,16 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 	}
 	f.locked(func() { f.deleteAfter = -1 })
 	f.setPod(webPod("stuck", "n2", true))
-	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 || !strings.Contains(a.stderr, "pod/stuck is still being deleted after --timeout 2s") {
+	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 ||
+		!strings.Contains(a.stderr, "pod/stuck is still being deleted after --timeout 2s") {
 		t.Errorf("delete that does not end: %+v", a)
 	}
-	if a := s.run("delete", "pod", "stuck", "--wait=false", "--allow-second-copy"); a.status != 0 || !strings.Contains(a.stderr, "may write to the same data") {
+	if a := s.run("delete", "pod", "stuck", "--wait=false", "--allow-second-copy"); a.status != 0 ||
+		!strings.Contains(a.stderr, "may write to the same data") {
 		t.Errorf("--allow-second-copy: %+v", a)
 	}
-	if a := s.run("delete", "pod", "stuck", "--wait=false", "--force"); a.status != 0 || !strings.Contains(a.stderr, "--force changes nothing") {
+	if a := s.run("delete", "pod", "stuck", "--wait=false", "--force"); a.status != 0 ||
+		!strings.Contains(a.stderr, "--force changes nothing") {
 		t.Errorf("--force: %+v", a)
 	}
 }
@@ -257,7 +287,8 @@ func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
 	if out := s.ok("delete", "deployment/site", "--now"); out != "deployment/site deleted\n" {
 		t.Errorf("delete: %q", out)
 	}
-	if c := called[*musterv1.DeletePodRequest](f); len(c) != 1 || c[0].GetName() != "site-1" || c[0].GetGrace().AsDuration() != time.Second || c[0].GetUid() != "uid-site-1" {
+	if c := called[*musterv1.DeletePodRequest](f); len(c) != 1 || c[0].GetName() != "site-1" ||
+		c[0].GetGrace().AsDuration() != time.Second || c[0].GetUid() != "uid-site-1" {
 		t.Errorf("pods asked to go: %v", c)
 	}
 }
@@ -293,7 +324,8 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	s.ok("wait", "--for=jsonpath={.spec.nodeName}=n1", "pod/web")
 	s.ok("wait", "--for=jsonpath={.status.conditions[?(@.type==\"Ready\")].status}=True", "pod/web")
 	s.ok("wait", "--for=jsonpath={.status.podIP}", "pod/web")
-	if a := s.run("wait", "--for=condition=Ready=False", "pod/web", "--timeout=50ms"); a.status != 1 || !strings.Contains(a.stderr, "timed out after 50ms waiting for condition=Ready=False of pod/web") {
+	if a := s.run("wait", "--for=condition=Ready=False", "pod/web", "--timeout=50ms"); a.status != 1 ||
+		!strings.Contains(a.stderr, "timed out after 50ms waiting for condition=Ready=False of pod/web") {
 		t.Errorf("wait that times out: %+v", a)
 	}
 	if a := s.run("wait", "--for=condition=Ready", "pod/nope"); a.status != 1 || !strings.Contains(a.stderr, `pod "nope" not found`) {
@@ -337,7 +369,8 @@ func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
 	eventually(t, stdout, `(?m)^web2 +0/1 .*\n`)
 	f.setPod(webPod("web2", "n2", true))
 	eventually(t, stdout, `(?m)^web2 +1/1 .*\n`)
-	sameWords(t, "get -w", stdout.String(), "NAME READY STATUS RESTARTS AGE", "web2 0/1 Running 2 (12m ago) 15m", "web2 1/1 Running 2 (12m ago) 15m")
+	sameWords(t, "get -w", stdout.String(), "NAME READY STATUS RESTARTS AGE",
+		"web2 0/1 Running 2 (12m ago) 15m", "web2 1/1 Running 2 (12m ago) 15m")
 	if a := s.run("get", "pods", "web2", "-w", "--timeout", "2s"); a.status != 0 || !strings.Contains(a.stdout, "\nweb2 ") {
 		t.Errorf("get -w that has ended by its time: %+v", a)
 	}
@@ -348,7 +381,8 @@ func TestLogsPassesFlagsToAPI(t *testing.T) {
 	if got := s.ok("logs", "web"); got != "container= previous=false follow=false tail=0 since=0s\n" {
 		t.Errorf("logs: %q", got)
 	}
-	if got := s.ok("logs", "pod/web", "-c", "main", "--previous", "--tail=5", "--since", "1m"); got != "container=main previous=true follow=false tail=5 since=1m0s\n" {
+	if got := s.ok("logs", "pod/web", "-c", "main", "--previous", "--tail=5", "--since",
+		"1m"); got != "container=main previous=true follow=false tail=5 since=1m0s\n" {
 		t.Errorf("logs with flags: %q", got)
 	}
 }
@@ -359,11 +393,13 @@ func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 	if got := s.ok("token", "create"); got != "muster:v1:hash:id:secret\n" {
 		t.Errorf("token create: %q", got)
 	}
-	if c := called[*musterv1.CreateTokenRequest](f); c[0].GetRole() != musterv1.Role_ROLE_NODE || c[0].GetUses() != 1 || c[0].GetTtl().AsDuration() != time.Hour {
+	if c := called[*musterv1.CreateTokenRequest](f); c[0].GetRole() != musterv1.Role_ROLE_NODE ||
+		c[0].GetUses() != 1 || c[0].GetTtl().AsDuration() != time.Hour {
 		t.Errorf("the default serves %v, want one agent for an hour", c[0])
 	}
 	s.ok("token", "create", "--role", "viewer", "--ttl", "5m", "--uses", "3")
-	if c := called[*musterv1.CreateTokenRequest](f); c[1].GetRole() != musterv1.Role_ROLE_VIEWER || c[1].GetUses() != 3 || c[1].GetTtl().AsDuration() != 5*time.Minute {
+	if c := called[*musterv1.CreateTokenRequest](f); c[1].GetRole() != musterv1.Role_ROLE_VIEWER ||
+		c[1].GetUses() != 3 || c[1].GetTtl().AsDuration() != 5*time.Minute {
 		t.Errorf("asked for %v", c[1])
 	}
 	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE", "id node 1 59m 13m")
@@ -389,7 +425,8 @@ func TestCordonAndScaleKeepOtherFields(t *testing.T) {
 	if got := s.ok("scale", "deployment/site", "--replicas", "0"); got != "deployment/site scaled\n" {
 		t.Errorf("scale: %q", got)
 	}
-	if d := called[*musterv1.UpdateDeploymentRequest](f)[0].GetDeployment(); d.GetSpec().Replicas == nil || d.GetSpec().GetReplicas() != 0 || d.GetSpec().GetSelector() == nil {
+	if d := called[*musterv1.UpdateDeploymentRequest](f)[0].GetDeployment(); d.GetSpec().Replicas == nil ||
+		d.GetSpec().GetReplicas() != 0 || d.GetSpec().GetSelector() == nil {
 		t.Errorf("the deployment is written as %v", d)
 	}
 }
@@ -397,13 +434,16 @@ func TestCordonAndScaleKeepOtherFields(t *testing.T) {
 func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 	f := aCluster()
 	f.pods["default/web"].Spec.Containers[0].Liveness = &musterv1.Probe{
-		Handler: &musterv1.Probe_HttpGet{HttpGet: &musterv1.HttpGetAction{Path: "/healthz", Port: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}}},
-		Period:  seconds(1), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
+		Handler: &musterv1.Probe_HttpGet{
+			HttpGet: &musterv1.HttpGetAction{Path: "/healthz", Port: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
+		},
+		Period: seconds(1), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
 	}
 	s := newShell(t, f)
 	out := s.ok("describe", "pod", "web")
 	for _, want := range []string{
-		"Node:            n1", "Last State:", "Terminated: Error, signal 9", "HTTP GET :http/healthz delay=0s timeout=1s period=1s success=1 failure=3",
+		"Node:            n1", "Last State:", "Terminated: Error, signal 9",
+		"HTTP GET :http/healthz delay=0s timeout=1s period=1s success=1 failure=3",
 		"failure for 13m, last: failure in 1.2ms", "Ready  True", "Warning  Unhealthy  11m (x3 over 14m)  agent  Liveness probe failed: no",
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), strings.Join(strings.Fields(want), " ")) {
@@ -411,7 +451,9 @@ func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 		}
 	}
 	out = s.ok("describe", "node/n1")
-	for _, want := range []string{"Verdict: Ready since", "Lease: open", "Probes: late <unknown>", "data db 1/1 Running", "default web 1/1 Running"} {
+	for _, want := range []string{
+		"Verdict: Ready since", "Lease: open", "Probes: late <unknown>", "data db 1/1 Running", "default web 1/1 Running",
+	} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 			t.Errorf("describe node lacks %q:\n%s", want, out)
 		}
@@ -433,7 +475,9 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 	c := p.Spec.Containers[0]
 	c.Env = []*musterv1.EnvVar{{Name: "IP", FieldPath: "status.podIP"}, {Name: "A", Value: "b"}}
 	c.Requests = &musterv1.ResourceList{MilliCpu: 100, MemoryBytes: 1 << 20}
-	c.Liveness = &musterv1.Probe{Handler: &musterv1.Probe_TcpSocket{TcpSocket: &musterv1.TcpSocketAction{Port: &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 80}}}}, Period: seconds(0.2), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3}
+	c.Liveness = &musterv1.Probe{
+		Handler: &musterv1.Probe_TcpSocket{TcpSocket: &musterv1.TcpSocketAction{Port: &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 80}}}}, Period: seconds(0.2), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
+	}
 	p.Spec.TerminationGrace = seconds(0)
 	f.setPod(p)
 	s := newShell(t, f)
@@ -490,10 +534,12 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 	}
 	e := decode[struct{ Items []map[string]any }](t, s.ok("get", "events", "-o", "json")).Items[0]
 	o := e["involvedObject"].(map[string]any)
-	if e["kind"] != "Event" || e["reason"] != "Unhealthy" || e["count"] != 3.0 || e["firstTimestamp"] == nil || e["lastTimestamp"] == nil || o["kind"] != "Pod" || o["name"] != "web" {
+	if e["kind"] != "Event" || e["reason"] != "Unhealthy" || e["count"] != 3.0 || e["firstTimestamp"] == nil ||
+		e["lastTimestamp"] == nil || o["kind"] != "Pod" || o["name"] != "web" {
 		t.Errorf("event = %v", e)
 	}
-	if list := decode[map[string]any](t, s.ok("get", "pods", "-o", "json")); list["kind"] != "List" || list["metadata"].(map[string]any)["resourceVersion"] == "" {
+	if list := decode[map[string]any](t, s.ok("get", "pods", "-o", "json")); list["kind"] != "List" ||
+		list["metadata"].(map[string]any)["resourceVersion"] == "" {
 		t.Errorf("a list of pods: %v", list)
 	}
 	if y := s.ok("get", "pod", "web", "-o", "yaml"); !strings.HasPrefix(y, "apiVersion: v1\nkind: Pod\nmetadata:\n") {

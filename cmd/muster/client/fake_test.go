@@ -93,7 +93,8 @@ type podServer struct {
 
 func newFake() *fake {
 	return &fake{
-		revision: 10, pods: map[string]*musterv1.Pod{}, deployments: map[string]*musterv1.Deployment{}, budgets: map[string]*musterv1.PodDisruptionBudget{},
+		revision: 10, pods: map[string]*musterv1.Pod{}, deployments: map[string]*musterv1.Deployment{},
+		budgets: map[string]*musterv1.PodDisruptionBudget{},
 		changed: make(chan struct{}), deleteAfter: 20 * time.Millisecond,
 	}
 }
@@ -273,7 +274,9 @@ func sorted[T any](m map[string]T) []T {
 }
 
 // watched implements a watch: it sends the current objects and then each change.
-func watched[T proto.Message](f *fake, ctx context.Context, read func() map[string]T, send func(musterv1.ChangeType, T, int64) error) error {
+func watched[T proto.Message](
+	f *fake, ctx context.Context, read func() map[string]T, send func(musterv1.ChangeType, T, int64) error,
+) error {
 	var before map[string]T
 	for first := true; ; first = false {
 		f.mu.Lock()
@@ -505,7 +508,8 @@ func (s podServer) ReadPodLogs(r *musterv1.ReadPodLogsRequest, stream grpc.Serve
 	if r.GetName() != "web" {
 		return notFound("pod " + r.GetName())
 	}
-	text := fmt.Sprintf("container=%s previous=%v follow=%v tail=%d since=%v\n", r.GetContainer(), r.GetPrevious(), r.GetFollow(), r.GetTail(), r.GetSince().AsDuration())
+	text := fmt.Sprintf("container=%s previous=%v follow=%v tail=%d since=%v\n",
+		r.GetContainer(), r.GetPrevious(), r.GetFollow(), r.GetTail(), r.GetSince().AsDuration())
 	return stream.Send(&musterv1.ReadPodLogsResponse{Data: []byte(text)})
 }
 
@@ -525,7 +529,9 @@ func (f *fake) ListDeployments(_ context.Context, r *musterv1.ListDeploymentsReq
 	return &musterv1.ListDeploymentsResponse{Deployments: sorted(deploymentsLocked(f, r.GetFilter())), Revision: f.revision}, nil
 }
 
-func (f *fake) WatchDeployments(r *musterv1.WatchDeploymentsRequest, stream grpc.ServerStreamingServer[musterv1.WatchDeploymentsResponse]) error {
+func (f *fake) WatchDeployments(
+	r *musterv1.WatchDeploymentsRequest, stream grpc.ServerStreamingServer[musterv1.WatchDeploymentsResponse],
+) error {
 	return watched(f, stream.Context(), func() map[string]*musterv1.Deployment { return deploymentsLocked(f, r.GetFilter()) },
 		func(what musterv1.ChangeType, d *musterv1.Deployment, revision int64) error {
 			if what == musterv1.ChangeType_CHANGE_TYPE_SYNCED && f.synced != nil {
@@ -556,11 +562,15 @@ func (f *fake) UpdateDeployment(_ context.Context, r *musterv1.UpdateDeploymentR
 	return &musterv1.UpdateDeploymentResponse{Deployment: r.GetDeployment(), Result: result}, nil
 }
 
-func (f *fake) ListDeploymentRevisions(context.Context, *musterv1.ListDeploymentRevisionsRequest) (*musterv1.ListDeploymentRevisionsResponse, error) {
+func (f *fake) ListDeploymentRevisions(
+	context.Context, *musterv1.ListDeploymentRevisionsRequest,
+) (*musterv1.ListDeploymentRevisionsResponse, error) {
 	return &musterv1.ListDeploymentRevisionsResponse{Revisions: f.revisions}, nil
 }
 
-func (f *fake) GetPodDisruptionBudget(_ context.Context, r *musterv1.GetPodDisruptionBudgetRequest) (*musterv1.GetPodDisruptionBudgetResponse, error) {
+func (f *fake) GetPodDisruptionBudget(
+	_ context.Context, r *musterv1.GetPodDisruptionBudgetRequest,
+) (*musterv1.GetPodDisruptionBudgetResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	b := f.budgets[namespaceOr(r.GetNamespace())+"/"+r.GetName()]
@@ -580,20 +590,26 @@ func budgetsLocked(f *fake, q *musterv1.PodDisruptionBudgetFilter) map[string]*m
 	return found
 }
 
-func (f *fake) ListPodDisruptionBudgets(_ context.Context, r *musterv1.ListPodDisruptionBudgetsRequest) (*musterv1.ListPodDisruptionBudgetsResponse, error) {
+func (f *fake) ListPodDisruptionBudgets(
+	_ context.Context, r *musterv1.ListPodDisruptionBudgetsRequest,
+) (*musterv1.ListPodDisruptionBudgetsResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return &musterv1.ListPodDisruptionBudgetsResponse{PodDisruptionBudgets: sorted(budgetsLocked(f, r.GetFilter())), Revision: f.revision}, nil
 }
 
-func (f *fake) WatchPodDisruptionBudgets(r *musterv1.WatchPodDisruptionBudgetsRequest, stream grpc.ServerStreamingServer[musterv1.WatchPodDisruptionBudgetsResponse]) error {
+func (f *fake) WatchPodDisruptionBudgets(
+	r *musterv1.WatchPodDisruptionBudgetsRequest, stream grpc.ServerStreamingServer[musterv1.WatchPodDisruptionBudgetsResponse],
+) error {
 	return watched(f, stream.Context(), func() map[string]*musterv1.PodDisruptionBudget { return budgetsLocked(f, r.GetFilter()) },
 		func(what musterv1.ChangeType, b *musterv1.PodDisruptionBudget, revision int64) error {
 			return stream.Send(&musterv1.WatchPodDisruptionBudgetsResponse{Type: what, PodDisruptionBudget: b, Revision: revision})
 		})
 }
 
-func (f *fake) UpdatePodDisruptionBudget(_ context.Context, r *musterv1.UpdatePodDisruptionBudgetRequest) (*musterv1.UpdatePodDisruptionBudgetResponse, error) {
+func (f *fake) UpdatePodDisruptionBudget(
+	_ context.Context, r *musterv1.UpdatePodDisruptionBudgetRequest,
+) (*musterv1.UpdatePodDisruptionBudgetResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	b := proto.CloneOf(r.GetPodDisruptionBudget())
@@ -610,7 +626,9 @@ func (f *fake) UpdatePodDisruptionBudget(_ context.Context, r *musterv1.UpdatePo
 	return &musterv1.UpdatePodDisruptionBudgetResponse{PodDisruptionBudget: b, Result: result}, nil
 }
 
-func (f *fake) DeletePodDisruptionBudget(_ context.Context, r *musterv1.DeletePodDisruptionBudgetRequest) (*musterv1.DeletePodDisruptionBudgetResponse, error) {
+func (f *fake) DeletePodDisruptionBudget(
+	_ context.Context, r *musterv1.DeletePodDisruptionBudgetRequest,
+) (*musterv1.DeletePodDisruptionBudgetResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	key := namespaceOr(r.GetNamespace()) + "/" + r.GetName()
@@ -782,7 +800,9 @@ func (f *fake) ListProbes(_ context.Context, r *musterv1.ListProbesRequest) (*mu
 	return resp, nil
 }
 
-func (f *fake) WatchProbeResults(r *musterv1.WatchProbeResultsRequest, stream grpc.ServerStreamingServer[musterv1.WatchProbeResultsResponse]) error {
+func (f *fake) WatchProbeResults(
+	r *musterv1.WatchProbeResultsRequest, stream grpc.ServerStreamingServer[musterv1.WatchProbeResultsResponse],
+) error {
 	f.mu.Lock()
 	f.calls = append(f.calls, proto.CloneOf(r))
 	f.mu.Unlock()
@@ -855,7 +875,9 @@ func minutesAgo(n int) *timestamppb.Timestamp {
 func webPod(name, node string, ready bool) *musterv1.Pod {
 	truth := map[bool]string{true: "True", false: "False"}[ready]
 	return &musterv1.Pod{
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: name, Uid: "uid-" + name, Labels: map[string]string{"app": "web"}, CreateTime: minutesAgo(15), Revision: 7},
+		Meta: &musterv1.ObjectMeta{
+			Namespace: "default", Name: name, Uid: "uid-" + name, Labels: map[string]string{"app": "web"}, CreateTime: minutesAgo(15), Revision: 7,
+		},
 		Spec: &musterv1.PodSpec{Containers: []*musterv1.Container{{Name: "main", Command: []string{"serve", "--port", "8080"}}}},
 		Node: node, Epoch: 5, FailoverClass: musterv1.FailoverClass_FAILOVER_CLASS_FENCED,
 		Status: &musterv1.PodStatus{
@@ -863,7 +885,9 @@ func webPod(name, node string, ready bool) *musterv1.Pod {
 			Conditions: []*musterv1.Condition{{Type: "Ready", Status: truth, TransitionTime: minutesAgo(11)}},
 			Containers: []*musterv1.ContainerStatus{{
 				Name: "main", Id: "process://1", Started: true, Ready: ready, Restarts: 2,
-				State: &musterv1.ContainerState{State: &musterv1.ContainerState_Running{Running: &musterv1.ContainerRunning{StartedAt: minutesAgo(11)}}},
+				State: &musterv1.ContainerState{
+					State: &musterv1.ContainerState_Running{Running: &musterv1.ContainerRunning{StartedAt: minutesAgo(11)}},
+				},
 				Last: &musterv1.ContainerState{State: &musterv1.ContainerState_Terminated{Terminated: &musterv1.ContainerTerminated{
 					ExitCode: 137, Signal: 9, Reason: "Error", StartedAt: minutesAgo(14), FinishedAt: minutesAgo(12),
 				}}},

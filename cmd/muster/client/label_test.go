@@ -16,7 +16,11 @@ func TestLabelAndAnnotateMatchKubectl(t *testing.T) {
 		{"label pod/web team=red", "", "pod/web: label team already has a value (blue): pass --overwrite to change it\n"},
 		{"label pod/web team=red --overwrite", "pod/web labeled\n", ""},
 		{"label pods web web2 team-", "pod/web unlabeled\nlabel \"team\" not found.\npod/web2 not labeled\n", ""},
-		{"label pods -l app=web x=1 y= --list", "pod/web labeled\nListing labels for pod/web:\n app=web\n x=1\n y=\npod/web2 labeled\nListing labels for pod/web2:\n app=web\n x=1\n y=\n", ""},
+		{
+			"label pods -l app=web x=1 y= --list",
+			"pod/web labeled\nListing labels for pod/web:\n app=web\n x=1\n y=\npod/web2 labeled\nListing labels for pod/web2:\n" +
+				" app=web\n x=1\n y=\n", "",
+		},
 		{"label pods --all x- y-", "pod/web unlabeled\npod/web2 unlabeled\n", ""},
 		{"label pods -A --all x=1", "pod/db labeled\npod/web labeled\npod/web2 labeled\n", ""},
 		{"label pod web --list", "app=web\nx=1\n", ""},
@@ -24,7 +28,10 @@ func TestLabelAndAnnotateMatchKubectl(t *testing.T) {
 		{"label node n1 topology.kubernetes.io/zone=a", "node/n1 labeled\n", ""},
 		{"label pod nope a=b", "", `pod "nope" not found in namespace "default": "muster get pods -A" lists them` + "\n"},
 		{"annotate pod web example.com/Note=of\u00a0mine", "pod/web annotated\n", ""},
-		{"annotate pod web example.com/Note=other", "", "pod/web: annotation example.com/Note already has a value (of\u00a0mine): pass --overwrite to change it\n"},
+		{
+			"annotate pod web example.com/Note=other", "",
+			"pod/web: annotation example.com/Note already has a value (of\u00a0mine): pass --overwrite to change it\n",
+		},
 		{"annotate node/n1 a=b", "node/n1 annotated\n", ""},
 		{"annotate node/n1 a-", "node/n1 annotated\n", ""},
 	} {

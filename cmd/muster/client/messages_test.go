@@ -109,7 +109,8 @@ func startReal(t *testing.T) clientconfig.Context {
 	})), grpc.UnaryInterceptor(api.UnaryErrors(log)), grpc.StreamInterceptor(api.StreamErrors(log)))
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		MemberState: func(string) membership.State { return "" },
-		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(), Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{},
+		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
+		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{},
 		Members: func() []membership.Member { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -126,7 +127,10 @@ func startReal(t *testing.T) clientconfig.Context {
 	block := func(kind string, der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 	}
-	return clientconfig.Context{Name: "test", Server: l.Addr().String(), CA: block("CERTIFICATE", ca.Raw), Certificate: block("CERTIFICATE", cert.Raw), Key: block("PRIVATE KEY", der)}
+	return clientconfig.Context{
+		Name: "test", Server: l.Addr().String(), CA: block("CERTIFICATE", ca.Raw),
+		Certificate: block("CERTIFICATE", cert.Raw), Key: block("PRIVATE KEY", der),
+	}
 }
 
 // wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is stdin.
@@ -210,17 +214,25 @@ var wrong = []string{
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {}\n",
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {container: [{name: c, command: [x]}]}\n",
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c}, {name: c, command: [x]}]}\n",
-	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, command: [x], ports: [{containerPort: 70000}]}]}\n",
+	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\n" +
+		"spec: {containers: [{name: c, command: [x], ports: [{containerPort: 70000}]}]}\n",
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, command: [x], env: [{name: A, value: 1}]}]}\n",
-	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, command: [x], resources: {limits: {cpu: lots}}}]}\n",
-	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, command: [x], livenessProbe: {httpGet: {port: 80}, periodSeconds: -1}}]}\n",
-	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, command: [x], securityContext: {privileged: true}}]}\n",
+	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\n" +
+		"spec: {containers: [{name: c, command: [x], resources: {limits: {cpu: lots}}}]}\n",
+	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\n" +
+		"spec: {containers: [{name: c, command: [x], livenessProbe: {httpGet: {port: 80}, periodSeconds: -1}}]}\n",
+	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\n" +
+		"spec: {containers: [{name: c, command: [x], securityContext: {privileged: true}}]}\n",
 	"apply -f - -n other\napiVersion: v1\nkind: Pod\nmetadata: {name: a, namespace: default}\nspec: {containers: [{name: c, command: [x]}]}\n",
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: main, command: [other]}]}\n",
 	"apply -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {nodeName: n9, containers: [{name: main, command: [serve]}]}\n",
-	"apply -f - --dry-run=server\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {nodeSelector: {nowhere: x}, containers: [{name: c, command: [x]}]}\n",
-	"apply -f -\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: site}\nspec: {selector: {matchLabels: {app: other}}, template: {metadata: {labels: {app: other}}, spec: {containers: [{name: c, command: [x]}]}}}\n",
-	"apply -f -\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: d}\nspec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: b}}, spec: {containers: [{name: c, command: [x]}]}}}\n",
+	"apply -f - --dry-run=server\napiVersion: v1\nkind: Pod\nmetadata: {name: a}\n" +
+		"spec: {nodeSelector: {nowhere: x}, containers: [{name: c, command: [x]}]}\n",
+	"apply -f -\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: site}\n" +
+		"spec: {selector: {matchLabels: {app: other}}, template: {metadata: {labels: {app: other}}, spec: {containers: " +
+		"[{name: c, command: [x]}]}}}\n",
+	"apply -f -\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: d}\n" +
+		"spec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: b}}, spec: {containers: [{name: c, command: [x]}]}}}\n",
 	"diff -f missing.yaml",
 	"diff -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: main, command: [other]}]}\n",
 }
@@ -293,14 +305,17 @@ func TestMessagesForWrongInput(t *testing.T) {
 	is, should := strings.Split(got.String(), "\n\n"), strings.Split(string(want), "\n\n")
 	for i := range max(len(is), len(should)) {
 		if i >= len(is) || i >= len(should) || is[i] != should[i] {
-			t.Fatalf("answered\n%s\nwant\n%s\n(-update takes it over)", strings.Join(is[i:min(i+1, len(is))], ""), strings.Join(should[i:min(i+1, len(should))], ""))
+			t.Fatalf("answered\n%s\nwant\n%s\n(-update takes it over)",
+				strings.Join(is[i:min(i+1, len(is))], ""), strings.Join(should[i:min(i+1, len(should))], ""))
 		}
 	}
 }
 
 // nextStep matches messages that suggest an action, list valid values or name a field.
-var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported value|supported values|not built yet|Not built yet|a manifest is|` +
-	`Required value|unknown field|Duplicate value|there is |directory has no|want one of |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
+var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported ` +
+	`value|supported values|not built yet|Not built yet|a manifest is|` +
+	`Required value|unknown field|Duplicate value|there is |directory has no|want one of |delete it first|create ` +
+	`it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
 
 func hasNextStep(text string) bool {
 	for line := range strings.Lines(text) {
@@ -363,7 +378,8 @@ func TestEveryKindIsLabelledComparedAndAppliedAsItIsPrinted(t *testing.T) {
 		if a := s.runWith(text, "apply", "-f", "-", "--dry-run=client"); a.stdout != object+" unchanged (dry run)\n" {
 			t.Errorf("client dry run of what get prints: %+v", a)
 		}
-		if a := s.runWith(strings.ReplaceAll(text, "blue", "red"), "diff", "-f", "-"); a.status != 1 || !strings.Contains(a.stdout, "-    team: blue\n+    team: red\n") {
+		if a := s.runWith(strings.ReplaceAll(text, "blue", "red"), "diff", "-f", "-"); a.status != 1 ||
+			!strings.Contains(a.stdout, "-    team: blue\n+    team: red\n") {
 			t.Errorf("diff of another label: %+v", a)
 		}
 		s.ok("wait", "--for=create", object)

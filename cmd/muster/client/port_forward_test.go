@@ -82,7 +82,9 @@ func (s *shell) background(args ...string) (stdout, stderr *syncBuffer, stop fun
 	stdout, stderr = &syncBuffer{}, &syncBuffer{}
 	status := make(chan int, 1)
 	go func() {
-		status <- Main(ctx, args, cli.Env{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: stderr, Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
+		status <- Main(ctx, args, cli.Env{
+			Stdin: strings.NewReader(""), Stdout: stdout, Stderr: stderr, Getenv: func(k string) string { return s.env[k] }, Environ: s.environ,
+		})
 	}()
 	return stdout, stderr, func() int {
 		cancel()
@@ -206,7 +208,8 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 	f.services = []*musterv1.Service{{
 		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "site"},
 		Spec: &musterv1.ServiceSpec{Selector: map[string]string{"app": "web"}, Ports: []*musterv1.ServicePort{
-			{Name: "web", Port: 8000, Protocol: "TCP", TargetPort: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}}, {Port: 53, Protocol: "UDP"},
+			{Name: "web", Port: 8000, Protocol: "TCP", TargetPort: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
+			{Port: 53, Protocol: "UDP"},
 		}},
 	}}
 	s := newShell(t, f)

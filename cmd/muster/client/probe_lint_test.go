@@ -101,15 +101,18 @@ func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
 		t.Fatal(got.stderr)
 	}
 	f.probes = []*musterv1.ProbeState{{
-		Pod: &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"}, Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
+		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
+		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 		Last: &musterv1.ProbeAttempt{Output: "HTTP probe failed with statuscode: 401"},
 	}}
 	f.probeUsages = []*musterv1.ProbeUsage{{
-		Pod: &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"}, Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
+		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
+		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 		LimitShare: new(0.5),
 	}}
 	got := s.run("probe", "lint", "needs-credentials")
-	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "HTTP status 401") || !strings.Contains(got.stdout, "uses 50% of the container's CPU limit") {
+	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "HTTP status 401") ||
+		!strings.Contains(got.stdout, "uses 50% of the container's CPU limit") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	if got := s.run("probe", "lint", "nope"); got.status != 1 || !strings.Contains(got.stderr, "nope") {

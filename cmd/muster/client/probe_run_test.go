@@ -111,7 +111,8 @@ func TestProbeRunRunsEachProbeOnce(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for key, want := range map[string]any{
-		"object": "pod/web", "handler": "httpGet", "container": "main", "kind": "readiness", "instance": "", "outcome": "success", "result": "success",
+		"object": "pod/web", "handler": "httpGet", "container": "main", "kind": "readiness",
+		"instance": "", "outcome": "success", "result": "success",
 		"cpu_us": nil, "lag_us": nil, "output": "two\nlines",
 	} {
 		if v, ok := line[key]; !ok || v != want {
@@ -134,15 +135,23 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 		probe, args     string
 		stdout, printed string
 	}{
-		"it fails":             {fmt.Sprintf(`{"httpGet":{"port":%d}}`, httpPort), "", "HTTP probe failed with statuscode: 500", "1 of 1 probes failed\n"},
-		"a command fails":      {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
-		"it cannot be tried":   {`{"exec":{"command":["no-such-program"]}}`, "", "errored", "1 of 1 probes failed\n"},
-		"a port's name":        {`{"httpGet":{"port":"nope"}}`, "", `port "nope" not found`, "1 of 1 probes failed\n"},
-		"another machine":      {`{"exec":{"command":["true"]}}`, "--address 192.0.2.1", "", "skipped: exec probes run locally, and 192.0.2.1 is another machine\nno probes to run\n"},
-		"no such container":    {`{"exec":{"command":["true"]}}`, "-c other", "", "no probes to run\n"},
-		"what is wrong in it":  {`{"httpGet":{"port":0}}`, "", "", "livenessProbe.httpGet.port: Invalid value: 0"},
-		"unknown field":        {`{"grpc":{"port":1,"host":"x"}}`, "", "", "livenessProbe.grpc.host: Invalid value: unknown field"},
-		"a probe's other host": {`{"tcpSocket":{"port":1,"host":"127.0.0.9"}}`, "--address 192.0.2.1", "dial tcp 127.0.0.9:1: connect: connection refused", "1 of 1 probes failed\n"},
+		"it fails": {
+			fmt.Sprintf(`{"httpGet":{"port":%d}}`, httpPort), "", "HTTP probe failed with statuscode: 500", "1 of 1 probes failed\n",
+		},
+		"a command fails":    {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
+		"it cannot be tried": {`{"exec":{"command":["no-such-program"]}}`, "", "errored", "1 of 1 probes failed\n"},
+		"a port's name":      {`{"httpGet":{"port":"nope"}}`, "", `port "nope" not found`, "1 of 1 probes failed\n"},
+		"another machine": {
+			`{"exec":{"command":["true"]}}`, "--address 192.0.2.1", "",
+			"skipped: exec probes run locally, and 192.0.2.1 is another machine\nno probes to run\n",
+		},
+		"no such container":   {`{"exec":{"command":["true"]}}`, "-c other", "", "no probes to run\n"},
+		"what is wrong in it": {`{"httpGet":{"port":0}}`, "", "", "livenessProbe.httpGet.port: Invalid value: 0"},
+		"unknown field":       {`{"grpc":{"port":1,"host":"x"}}`, "", "", "livenessProbe.grpc.host: Invalid value: unknown field"},
+		"a probe's other host": {
+			`{"tcpSocket":{"port":1,"host":"127.0.0.9"}}`, "--address 192.0.2.1",
+			"dial tcp 127.0.0.9:1: connect: connection refused", "1 of 1 probes failed\n",
+		},
 	} {
 		got := s.run(append([]string{"probe", "run", "-f", pod(c.probe)}, strings.Fields(c.args)...)...)
 		if got.status != 1 || !strings.Contains(got.stdout, c.stdout) || !strings.Contains(got.stderr, c.printed) {
@@ -153,8 +162,9 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"": "-f is required", "-f x --address 1.2.3.4:80": "without a port", "-f x --address [::1": "without a port", "-f x --address a/b": "without a port",
-		"-f x --kind frob": "want liveness", "-f x -o yaml": "unknown format", "-f x pod": "unknown command",
+		"": "-f is required", "-f x --address 1.2.3.4:80": "without a port", "-f x --address [::1": "without a port",
+		"-f x --address a/b": "without a port",
+		"-f x --kind frob":   "want liveness", "-f x -o yaml": "unknown format", "-f x pod": "unknown command",
 	} {
 		if got := s.run(append([]string{"probe", "run"}, strings.Fields(args)...)...); got.status != 2 || !strings.Contains(got.stderr, want) {
 			t.Errorf("%s: exit %d, %q, want %q", args, got.status, got.stderr, want)

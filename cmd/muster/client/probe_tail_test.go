@@ -33,11 +33,13 @@ func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 		}
 	}
 	got = s.run("probe", "tail", "pod/web", "-c", "main", "--kind", "startup", "-o", "json")
-	if history := s.ok("probe", "history", "web", "-o", "json"); got.status != 0 || got.stdout != strings.Repeat(history, 3) || got.stderr != printed {
+	if history := s.ok("probe", "history", "web", "-o", "json"); got.status != 0 ||
+		got.stdout != strings.Repeat(history, 3) || got.stderr != printed {
 		t.Errorf("exit %d, %s want three times %s", got.status, got.stdout, history)
 	}
 	calls := called[*musterv1.WatchProbeResultsRequest](f)
-	if c := calls[len(calls)-1]; c.GetPod() != "web" || c.GetNamespace() != "default" || c.GetContainer() != "main" || c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP {
+	if c := calls[len(calls)-1]; c.GetPod() != "web" || c.GetNamespace() != "default" || c.GetContainer() != "main" ||
+		c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP {
 		t.Errorf("asked for %v", c)
 	}
 }
@@ -47,11 +49,13 @@ func TestProbeTailReportsBrokenStream(t *testing.T) {
 	s := newShell(t, f)
 	f.follow = []*musterv1.WatchProbeResultsResponse{{}}
 	f.followEnd = withReason(codes.Unavailable, "ask node n1: no session with the node", "NODE_UNREACHABLE")
-	if got := s.run("probe", "tail", "web"); got.status != 1 || !strings.Contains(got.stderr, "no session with the node") || !strings.Contains(got.stderr, "muster get nodes") {
+	if got := s.run("probe", "tail", "web"); got.status != 1 || !strings.Contains(got.stderr, "no session with the node") ||
+		!strings.Contains(got.stderr, "muster get nodes") {
 		t.Errorf("exit %d, %q", got.status, got.stderr)
 	}
 	for line, want := range map[string]string{
-		"probe tail": "accepts 1 arg(s)", "probe tail node/a": "want a pod", "probe tail a --kind frob": "want liveness, readiness or startup", "probe tail a -o yaml": "unknown format",
+		"probe tail": "accepts 1 arg(s)", "probe tail node/a": "want a pod",
+		"probe tail a --kind frob": "want liveness, readiness or startup", "probe tail a -o yaml": "unknown format",
 	} {
 		if got := s.run(strings.Fields(line)...); got.status != 2 || !strings.Contains(got.stderr, want) {
 			t.Errorf("%s: exit %d, %q, want %q", line, got.status, got.stderr, want)

@@ -46,7 +46,10 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 			"Waiting for deployment \"site\" rollout to finish: 1 old replicas are pending termination...\n"},
 		{&musterv1.DeploymentStatus{ObservedGeneration: 2, Replicas: 3, UpdatedReplicas: 3, AvailableReplicas: 2},
 			"Waiting for deployment \"site\" rollout to finish: 2 of 3 updated replicas are available...\n"},
-		{&musterv1.DeploymentStatus{ObservedGeneration: 2, Replicas: 3, UpdatedReplicas: 3, AvailableReplicas: 3}, "deployment \"site\" successfully rolled out\n"},
+		{
+			&musterv1.DeploymentStatus{ObservedGeneration: 2, Replicas: 3, UpdatedReplicas: 3, AvailableReplicas: 3},
+			"deployment \"site\" successfully rolled out\n",
+		},
 	} {
 		if got := say(c.st); got != c.want {
 			t.Errorf("%v: %q, want %q", c.st, got, c.want)
@@ -56,22 +59,26 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 	f.synced = func() {
 		f.wg.Go(func() { f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 3 }) })
 	}
-	want := "Waiting for deployment \"site\" rollout to finish: 2 of 3 updated replicas are available...\ndeployment \"site\" successfully rolled out\n"
+	want := "Waiting for deployment \"site\" rollout to finish: 2 of 3 updated replicas are available...\n" +
+		"deployment \"site\" successfully rolled out\n"
 	if got := s.ok("rollout", "status", "deploy", "site"); got != want {
 		t.Errorf("followed: %q, want %q", got, want)
 	}
 	f.synced = nil
 	f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 2 })
-	if a := s.run("rollout", "status", "deployment/site", "--timeout", "50ms"); a.status != 1 || !strings.Contains(a.stderr, `timed out after 50ms waiting for deployment "site"`) {
+	if a := s.run("rollout", "status", "deployment/site", "--timeout", "50ms"); a.status != 1 ||
+		!strings.Contains(a.stderr, `timed out after 50ms waiting for deployment "site"`) {
 		t.Errorf("--timeout: %d %q", a.status, a.stderr)
 	}
-	if a := s.run("rollout", "status", "deployment/site", "--revision", "6"); a.status != 1 || !strings.Contains(a.stderr, "desired revision (6) is different from the running revision (7)") {
+	if a := s.run("rollout", "status", "deployment/site", "--revision", "6"); a.status != 1 ||
+		!strings.Contains(a.stderr, "desired revision (6) is different from the running revision (7)") {
 		t.Errorf("--revision: %d %q", a.status, a.stderr)
 	}
 	f.site(func(d *musterv1.Deployment) {
 		d.Status.Conditions = []*musterv1.Condition{{Type: "Progressing", Status: "False", Reason: "ProgressDeadlineExceeded"}}
 	})
-	if a := s.run("rollout", "status", "deployment/site"); a.status != 1 || !strings.Contains(a.stderr, `deployment "site" exceeded its progress deadline`) {
+	if a := s.run("rollout", "status", "deployment/site"); a.status != 1 ||
+		!strings.Contains(a.stderr, `deployment "site" exceeded its progress deadline`) {
 		t.Errorf("the deadline: %d %q", a.status, a.stderr)
 	}
 }
@@ -108,22 +115,27 @@ func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
 
 func revisionOf(n int64, command, cause string) *musterv1.DeploymentRevision {
 	return &musterv1.DeploymentRevision{Revision: n, ChangeCause: cause, Template: &musterv1.PodTemplate{
-		Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{Containers: []*musterv1.Container{{Name: "main", Command: []string{command}}}},
+		Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{
+			Containers: []*musterv1.Container{{Name: "main", Command: []string{command}}},
+		},
 	}}
 }
 
 func TestRolloutHistoryAndUndo(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
-	if a := s.run("rollout", "undo", "deployment/site"); a.status != 1 || !strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
+	if a := s.run("rollout", "undo", "deployment/site"); a.status != 1 ||
+		!strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
 		t.Errorf("without any: %d %q", a.status, a.stderr)
 	}
 	f.revisions = []*musterv1.DeploymentRevision{revisionOf(2, "two", "a\nreason"), revisionOf(4, "four", ""), revisionOf(5, "five", "")}
 	f.site(func(d *musterv1.Deployment) { d.Spec.Template = revisionOf(5, "five", "").GetTemplate() })
-	sameWords(t, "history", s.ok("rollout", "history", "deployment/site"), "deployment/site", "REVISION CHANGE-CAUSE", "2 a reason", "4 <none>", "5 <none>")
+	sameWords(t, "history", s.ok("rollout", "history", "deployment/site"), "deployment/site",
+		"REVISION CHANGE-CAUSE", "2 a reason", "4 <none>", "5 <none>")
 	sameWords(t, "history of one", s.ok("rollout", "history", "deployment/site", "--revision", "4"),
 		"deployment/site with revision #4", "Pod Template:", "Labels: app=web", `Container: main: four`)
-	if a := s.run("rollout", "history", "deployment/site", "--revision", "3"); a.status != 1 || !strings.Contains(a.stderr, "unable to find specified revision 3 in history") {
+	if a := s.run("rollout", "history", "deployment/site", "--revision", "3"); a.status != 1 ||
+		!strings.Contains(a.stderr, "unable to find specified revision 3 in history") {
 		t.Errorf("of one that is not there: %d %q", a.status, a.stderr)
 	}
 	runs := func() string {
@@ -138,7 +150,8 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	if got := f.deployments["default/site"].GetMeta().GetAnnotations()[spec.AnnotationChangeCause]; got != "a\nreason" {
 		t.Errorf("the cause after undo to 2 is %q, want that of 2", got)
 	}
-	if got := s.ok("rollout", "undo", "deployment/site", "--to-revision=2"); got != "deployment/site skipped rollback (current template already matches revision 2)\n" {
+	if got := s.ok("rollout", "undo", "deployment/site",
+		"--to-revision=2"); got != "deployment/site skipped rollback (current template already matches revision 2)\n" {
 		t.Errorf("again: %q", got)
 	}
 	s.ok("rollout", "pause", "deployment/site")
@@ -165,7 +178,10 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 	f.setPod(over)
 	s := newShell(t, f)
 	got := s.ok("drain", "node/n1", "--dry-run")
-	for _, want := range []string{"node/n1 cordoned (server dry run)", "evicting pod default/site-1 (server dry run)", "moving pod data/db (server dry run)", "node/n1 drained (server dry run)"} {
+	for _, want := range []string{
+		"node/n1 cordoned (server dry run)", "evicting pod default/site-1 (server dry run)",
+		"moving pod data/db (server dry run)", "node/n1 drained (server dry run)",
+	} {
 		if !strings.Contains(got, want+"\n") {
 			t.Errorf("dry run lacks %q:\n%s", want, got)
 		}
@@ -175,16 +191,19 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 	}
 	got = s.ok("drain", "n1", "--ignore-daemonsets", "--force", "--grace-period", "3", "--timeout", "30s")
 	for _, want := range []string{
-		"node/n1 cordoned", "evicting pod default/site-1", "pod/site-1 evicted", "moving pod data/db", "pod/db moved", "moving pod default/web", "pod/web moved", "node/n1 drained",
+		"node/n1 cordoned", "evicting pod default/site-1", "pod/site-1 evicted", "moving pod data/db", "pod/db moved",
+		"moving pod default/web", "pod/web moved", "node/n1 drained",
 	} {
 		if strings.Count(got, want+"\n") != 1 {
 			t.Errorf("want %q once:\n%s", want, got)
 		}
 	}
-	if !f.nodes[0].GetUnschedulable() || f.pods["default/site-1"] != nil || f.pods["default/web"].GetNode() != "n2" || f.pods["default/job"].GetNode() != "n1" {
+	if !f.nodes[0].GetUnschedulable() || f.pods["default/site-1"] != nil || f.pods["default/web"].GetNode() != "n2" ||
+		f.pods["default/job"].GetNode() != "n1" {
 		t.Error("not cordoned, or the pods are not where they should be")
 	}
-	if g := called[*musterv1.EvictPodRequest](f); g[len(g)-1].GetGrace().AsDuration() != 3*time.Second || g[len(g)-1].GetNode() != "n1" || g[len(g)-1].GetUid() == "" {
+	if g := called[*musterv1.EvictPodRequest](f); g[len(g)-1].GetGrace().AsDuration() != 3*time.Second ||
+		g[len(g)-1].GetNode() != "n1" || g[len(g)-1].GetUid() == "" {
 		t.Errorf("asked for %v", g[len(g)-1])
 	}
 	if got := s.ok("drain", "n1"); got != "node/n1 already cordoned\nnode/n1 drained\n" {
@@ -197,7 +216,9 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	refusals := 2
-	refusal := withReason(codes.FailedPrecondition, `cannot evict pod default/web: it would violate the disruption budget "b": 1 of 2 expected pods are healthy, 1 must be`, "DISRUPTION_BUDGET")
+	refusal := withReason(codes.FailedPrecondition,
+		`cannot evict pod default/web: it would violate the disruption budget "b": 1 of 2 expected pods are healthy, 1 must be`,
+		"DISRUPTION_BUDGET")
 	f.evict = func(p *musterv1.Pod) error {
 		if p.GetMeta().GetName() == "web" && refusals > 0 {
 			refusals--
@@ -206,13 +227,15 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 		return nil
 	}
 	a := s.run("drain", "n1")
-	if a.status != 0 || strings.Count(a.stderr, `the disruption budget "b"`) != 1 || !strings.Contains(a.stdout, "pod/web moved\nnode/n1 drained\n") {
+	if a.status != 0 || strings.Count(a.stderr, `the disruption budget "b"`) != 1 ||
+		!strings.Contains(a.stdout, "pod/web moved\nnode/n1 drained\n") {
 		t.Errorf("%d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.setPod(webPod("web", "n1", true))
 	f.locked(func() { refusals = 1 << 30 })
 	a = s.run("drain", "n1", "--timeout", "2s")
-	if a.status != 1 || !strings.Contains(a.stderr, "node/n1 is cordoned, but not drained: 1 pods are left after --timeout 2s\ncannot evict pod default/web") ||
+	if a.status != 1 ||
+		!strings.Contains(a.stderr, "node/n1 is cordoned, but not drained: 1 pods are left after --timeout 2s\ncannot evict pod default/web") ||
 		!strings.Contains(a.stderr, "1 of 2 expected pods are healthy, 1 must be") {
 		t.Errorf("at the timeout: %d\n%s", a.status, a.stderr)
 	}
@@ -260,7 +283,8 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 	f.setPod(p)
 	s := newShell(t, f)
 	a := s.run("drain", "n1")
-	if a.status != 1 || !strings.Contains(a.stderr, "use --delete-emptydir-data to override): default/web") || len(called[*musterv1.EvictPodRequest](f)) != 0 {
+	if a.status != 1 || !strings.Contains(a.stderr, "use --delete-emptydir-data to override): default/web") ||
+		len(called[*musterv1.EvictPodRequest](f)) != 0 {
 		t.Errorf("%d %q", a.status, a.stderr)
 	}
 	s.ok("drain", "n1", "--pod-selector", "app=db")
@@ -286,11 +310,16 @@ func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
 		t.Errorf("apply: %q", got)
 	}
 	f.mu.Lock()
-	f.budgets["default/b"].Status = &musterv1.PodDisruptionBudgetStatus{CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 4}
+	f.budgets["default/b"].Status = &musterv1.PodDisruptionBudgetStatus{
+		CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 4,
+	}
 	f.mu.Unlock()
 	sameWords(t, "get", s.ok("get", "pdb"), "NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE", "b 50% N/A 1 <unknown>")
-	sameWords(t, "get -o wide", s.ok("get", "poddisruptionbudget", "b", "-o", "wide"), "NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE HEALTHY DESIRED EXPECTED SELECTOR", "b 50% N/A 1 <unknown> 3 2 4 app=web")
-	if got := s.ok("get", "pdb", "b", "-o", "jsonpath={.apiVersion} {.spec.minAvailable} {.spec.selector.matchLabels.app} {.status.disruptionsAllowed}"); got != "policy/v1 50% web 1" {
+	sameWords(t, "get -o wide", s.ok("get", "poddisruptionbudget", "b", "-o", "wide"),
+		"NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE HEALTHY DESIRED EXPECTED SELECTOR", "b 50% N/A 1 <unknown> 3 2 4 app=web")
+	if got := s.ok("get", "pdb", "b", "-o",
+		"jsonpath={.apiVersion} {.spec.minAvailable} {.spec.selector.matchLabels.app} "+
+			"{.status.disruptionsAllowed}"); got != "policy/v1 50% web 1" {
 		t.Errorf("JSON: %q", got)
 	}
 	got := s.ok("describe", "pdb", "b")

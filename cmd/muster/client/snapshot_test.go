@@ -16,7 +16,8 @@ func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 		}
 		return path
 	}
-	garbage, cut, full := write("garbage", strings.Repeat("apiVersion: v1\n", 20)), write("cut", "muster snapshot\n\x00\x00\x00\x01"), write("full", "")
+	garbage, cut, full := write("garbage", strings.Repeat("apiVersion: v1\n", 20)),
+		write("cut", "muster snapshot\n\x00\x00\x00\x01"), write("full", "")
 	none, fresh := filepath.Join(dir, "none"), filepath.Join(dir, "fresh")
 	for line, want := range map[string]struct {
 		status int

@@ -49,17 +49,20 @@ func TestTaintsAreAddedAndRemoved(t *testing.T) {
 		"taint": "a taint is missing", "taint nodes n1": "a taint is missing", "taint a:NoSchedule": "a type is missing",
 		"taint nodes a:NoSchedule": "want nodes NAME or node/NAME", "taint pod/web a:NoSchedule": "want nodes NAME or node/NAME",
 		"taint nodes n1 a=b": "an effect is missing", "taint nodes n1 a=b:Never": "want the effect NoSchedule, PreferNoSchedule or NoExecute",
-		"taint nodes n1 a:-": "an effect is missing", "taint nodes n1 =b:NoSchedule": "a key is missing", "taint nodes n1 a:NoSchedule a-": "another argument for the same taint",
+		"taint nodes n1 a:-": "an effect is missing", "taint nodes n1 =b:NoSchedule": "a key is missing",
+		"taint nodes n1 a:NoSchedule a-": "another argument for the same taint",
 	} {
 		if a := s.run(strings.Fields(line)...); a.status != 2 || !strings.Contains(a.stderr, want) {
 			t.Errorf("%s: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)
 		}
 	}
 	s.ok("taint", "node/n1", "gpu=yes:NoSchedule")
-	if got := s.ok("get", "node/n1", "-o", "jsonpath={.spec.taints[1].key}={.spec.taints[1].value}:{.spec.taints[1].effect}"); got != "gpu=yes:NoSchedule" {
+	if got := s.ok("get", "node/n1", "-o",
+		"jsonpath={.spec.taints[1].key}={.spec.taints[1].value}:{.spec.taints[1].effect}"); got != "gpu=yes:NoSchedule" {
 		t.Errorf("get node: %q", got)
 	}
-	if out := strings.Join(strings.Fields(s.ok("describe", "node/n1")), " "); !strings.Contains(out, "Taints: a:NoExecute gpu=yes:NoSchedule Session:") {
+	if out := strings.Join(strings.Fields(s.ok("describe", "node/n1")), " "); !strings.Contains(out,
+		"Taints: a:NoExecute gpu=yes:NoSchedule Session:") {
 		t.Errorf("describe node: %s", out)
 	}
 }

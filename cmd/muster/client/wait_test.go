@@ -71,7 +71,8 @@ func TestWaitForCreateNeedsOneMatch(t *testing.T) {
 	late.Meta.Labels = map[string]string{"app": "late"}
 	f.setPod(late)
 	eventually(t, stdout, `^pod/late condition met\n$`)
-	if a := s.run("wait", "--for=create", "pods", "-l", "app=never", "--timeout=50ms"); a.status != 1 || a.stderr != "timed out after 50ms waiting for one of the pods: create it, or wait longer\n" {
+	if a := s.run("wait", "--for=create", "pods", "-l", "app=never", "--timeout=50ms"); a.status != 1 ||
+		a.stderr != "timed out after 50ms waiting for one of the pods: create it, or wait longer\n" {
 		t.Errorf("none comes: %+v", a)
 	}
 }

@@ -38,7 +38,9 @@ func streamed(streams ...[]string) *objectType {
 			}
 			words := append(strings.Fields(left[0]), "", "")
 			left = left[1:]
-			return change{what: musterv1.ChangeType(musterv1.ChangeType_value["CHANGE_TYPE_"+words[0]]), item: item{name: words[1], uid: words[2]}}, nil
+			return change{
+				what: musterv1.ChangeType(musterv1.ChangeType_value["CHANGE_TYPE_"+words[0]]), item: item{name: words[1], uid: words[2]},
+			}, nil
 		}, nil
 	}}
 }
@@ -67,8 +69,10 @@ func TestFollowIgnoresDeletionOfUnknownObjects(t *testing.T) {
 }
 
 func TestFollowReportsMissedDeletionsAfterRelist(t *testing.T) {
-	got := followed(t, streamed([]string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED"}, []string{"ADDED db 1"}, []string{"ADDED job 2", "SYNCED"}), "DELETED web 3")
-	if want := []string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED", "ADDED db 1", "ADDED job 2", "DELETED db 1", "DELETED web 3"}; !slices.Equal(got, want) {
+	got := followed(t, streamed([]string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED"},
+		[]string{"ADDED db 1"}, []string{"ADDED job 2", "SYNCED"}), "DELETED web 3")
+	if want := []string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED", "ADDED db 1", "ADDED job 2",
+		"DELETED db 1", "DELETED web 3"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
@@ -84,8 +88,10 @@ func TestWatchGivesUpAfterOneMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused := make([][]string, 1000)
 		began := time.Now()
-		err := follow(t.Context(), nil, streamed(append([][]string{{"SYNCED", "QUIET 1h"}}, refused...)...), query{}, func(change) (bool, error) { return false, nil })
-		if took := time.Since(began) - time.Hour; !isCode(err, codes.Unavailable) || took < reconnectTimeout || took > reconnectTimeout+maxBackoff {
+		err := follow(t.Context(), nil, streamed(append([][]string{{"SYNCED", "QUIET 1h"}}, refused...)...),
+			query{}, func(change) (bool, error) { return false, nil })
+		if took := time.Since(began) - time.Hour; !isCode(err, codes.Unavailable) ||
+			took < reconnectTimeout || took > reconnectTimeout+maxBackoff {
 			t.Errorf("after %v: %v", took, err)
 		}
 	})

@@ -60,7 +60,8 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 // diagnosisInput returns the input for a ready pod on node-1 whose agent has responded with e.
 func diagnosisInput(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
-	return &diagnosis.Input{Now: diagnosedAt, Pod: storyPod(), Node: "node-1", Status: runningStatus(before(2*time.Minute), true, 2), FromAgent: true,
+	return &diagnosis.Input{Now: diagnosedAt, Pod: storyPod(), Node: "node-1",
+		Status: runningStatus(before(2*time.Minute), true, 2), FromAgent: true,
 		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Histories: []spec.ContainerHistory{e}}
 }
 
@@ -81,19 +82,23 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 
 	oom := storyEnd(137, 9, "OOMKilled", 10*time.Minute, 20*time.Second)
 	oom.MemoryBytes, oom.MemoryTime = 61<<20, before(25*time.Second)
-	oomed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{oom}, Backoff: 40 * time.Second, RestartTime: diagnosedAt.Add(20 * time.Second),
+	oomed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{oom},
+		Backoff: 40 * time.Second, RestartTime: diagnosedAt.Add(20 * time.Second),
 		Log: []byte("loading the index\n")})
 	oomed.Status.Containers[0].State = spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}}
 	oomed.Status.Containers[0].Ready = false
 
 	first := storyEnd(1, 0, "Error", 20*time.Minute, 19*time.Minute)
 	first.Attempt = 0
-	crashed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{first, storyEnd(139, 11, "Error", 10*time.Minute, 130*time.Second)},
+	crashed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{
+		first, storyEnd(139, 11, "Error", 10*time.Minute, 130*time.Second),
+	},
 		Backoff: 20 * time.Second, Log: []byte("reading /data/index\npanic: runtime error\x1b[0m\n")})
 
 	moved := diagnosisInput(spec.ContainerHistory{})
 	moved.Node, moved.Status.Containers[0].Restarts = "node-2", 0
-	moved.Moves = []spec.Failover{{ID: "f1", Cause: "Lost", Class: spec.Fenced, PodUID: "u1", From: "node-1", To: "node-2", Time: before(26 * time.Hour),
+	moved.Moves = []spec.Failover{{ID: "f1", Cause: "Lost", Class: spec.Fenced, PodUID: "u1",
+		From: "node-1", To: "node-2", Time: before(26 * time.Hour),
 		Phases: spec.FailoverPhases{Detect: 1600 * time.Millisecond, Confirm: 400 * time.Millisecond, Fence: 9 * time.Second,
 			Place: 12 * time.Millisecond, Deliver: 3 * time.Millisecond, Start: 80 * time.Millisecond, Ready: -1}}}
 
@@ -103,14 +108,19 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 		storyAttempt(spec.Readiness, 20*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
 	}})
 	unready.Status = runningStatus(before(time.Hour), false, 0)
-	unready.Probes = []spec.ProbeState{{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: spec.Readiness}, Since: before(19 * time.Second), Verdict: spec.ResultFailure}}
+	unready.Probes = []spec.ProbeState{
+		{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: spec.Readiness}, Since: before(19 * time.Second), Verdict: spec.ResultFailure},
+	}
 
-	lost := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)}})
+	lost := diagnosisInput(spec.ContainerHistory{
+		Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)},
+	})
 	lost.FromAgent, lost.AgentError = false, "there is no session with it"
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
 
 	pending := diagnosisInput(spec.ContainerHistory{})
-	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "", "0/1 nodes fit: 1 runs no images (--images=refuse)", spec.PodStatus{}, nil
+	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "",
+		"0/1 nodes fit: 1 runs no images (--images=refuse)", spec.PodStatus{}, nil
 
 	hook := storyEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
 	hook.HookFailed, hook.Why, hook.StopTime, hook.Grace = true, "FailedPostStartHook", before(28*time.Second), 30*time.Second
@@ -118,7 +128,8 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	hooked.Status.Containers[0].State.Running.StartedAt = before(17 * time.Second)
 
 	startup := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
-		storyAttempt(spec.Startup, 8*time.Second, spec.OutcomeFailure, "not yet", 0), storyAttempt(spec.Startup, 6*time.Second, spec.OutcomeFailure, "not yet", 0)}})
+		storyAttempt(spec.Startup, 8*time.Second, spec.OutcomeFailure, "not yet", 0),
+		storyAttempt(spec.Startup, 6*time.Second, spec.OutcomeFailure, "not yet", 0)}})
 	startup.Pod.Spec.Containers[0].Startup = &spec.Probe{Period: 2 * time.Second, Timeout: time.Second, FailureThreshold: 30}
 	startup.Status = runningStatus(before(10*time.Second), false, 0)
 	startup.Status.Containers[0].Started = false
@@ -127,7 +138,8 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	healthy.Status = runningStatus(before(50*time.Minute), true, 0)
 
 	held := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
-		storyAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0), storyAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
+		storyAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0),
+		storyAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
 	held.Status.Conditions = append(held.Status.Conditions, spec.Condition{Type: spec.ConditionRestartHeld, Status: spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 

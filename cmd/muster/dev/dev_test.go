@@ -128,7 +128,9 @@ func (f fakeAPI) GetNode(_ context.Context, r *musterv1.GetNodeRequest) (*muster
 	if _, err := os.Stat(filepath.Join(filepath.Dir(f.dir), r.GetName(), "up")); err != nil {
 		return nil, status.Error(codes.NotFound, "no such node")
 	}
-	return &musterv1.GetNodeResponse{Node: &musterv1.Node{SessionUp: true, Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY}}}, nil
+	return &musterv1.GetNodeResponse{
+		Node: &musterv1.Node{SessionUp: true, Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY}},
+	}, nil
 }
 
 func certificate(parent *x509.Certificate, parentKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey, error) {
@@ -139,7 +141,9 @@ func certificate(parent *x509.Certificate, parentKey *ecdsa.PrivateKey) (*x509.C
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: "test"},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: parent == nil, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, ExtKeyUsage: []x509.ExtKeyUsage{
+			x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth,
+		},
 		URIs: []*url.URL{identity.Principal{Kind: identity.KindCoordinator, Name: "c"}.URI()},
 	}
 	if parent == nil {
@@ -180,7 +184,11 @@ func fakeCoordinator(dir string, stop chan os.Signal) error {
 	if err != nil {
 		return err
 	}
-	conf := clientconfig.Config{Contexts: []clientconfig.Context{{Name: "c", Server: l.Addr().String(), CA: string(caPEM), Certificate: string(certPEM), Key: string(keyPEM)}}}
+	conf := clientconfig.Config{
+		Contexts: []clientconfig.Context{
+			{Name: "c", Server: l.Addr().String(), CA: string(caPEM), Certificate: string(certPEM), Key: string(keyPEM)},
+		},
+	}
 	if err := conf.Save(filepath.Join(dir, "client.yaml")); err != nil {
 		return err
 	}
@@ -420,7 +428,8 @@ func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
 	c := newCluster(t, "broken")
 	c.start()
 	err := <-c.done
-	if err == nil || !strings.Contains(err.Error(), "coordinator did not start (exit status 1)") || !strings.Contains(c.stderr.String(), "coordinator | the reason is here\n") {
+	if err == nil || !strings.Contains(err.Error(), "coordinator did not start (exit status 1)") ||
+		!strings.Contains(c.stderr.String(), "coordinator | the reason is here\n") {
 		t.Errorf("Run = %v\n%s", err, c.stderr.String())
 	}
 }

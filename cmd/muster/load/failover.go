@@ -44,7 +44,8 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	f.IntVar(&cfg.Pods, "pods", 0,
 		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", loadtest.MaxFailoverPods))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", loadtest.MaxFailoverRounds))
-	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "kinds of loss: "+strings.Join(loadtest.LossKinds, ", ")+" (default: all; cut only as root)")
+	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
+		"kinds of loss: "+strings.Join(loadtest.LossKinds, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	o.reportFlag(cmd)
 	o.outputFlag(cmd)
