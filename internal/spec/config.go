@@ -167,17 +167,17 @@ func ValidateConfigMapUpdate(old, m *ConfigMap) []FieldError {
 func ValidateSecretUpdate(old, s *Secret) []FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
-		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable"})
+		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable" + ReplaceHint})
 	}
 	return found
 }
 
 func immutable(was, is, same bool) (found []FieldError) {
 	if was && !is {
-		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
+		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: "field is immutable when `immutable` is set" + ReplaceHint})
 	}
 	if was && !same {
-		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
+		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: "field is immutable when `immutable` is set" + ReplaceHint})
 	}
 	return found
 }

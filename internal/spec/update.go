@@ -8,6 +8,10 @@ import (
 	"strings"
 )
 
+// ReplaceHint ends the message of every error about an immutable field. "muster apply --replace" recognizes these errors by it,
+// so the text must stay the same across versions.
+const ReplaceHint = "; delete it first, or apply with --replace"
+
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
 const maxUpdateErrors = 10
 
@@ -20,7 +24,7 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	for _, path := range d.paths {
 		errs = append(errs, FieldError{
 			Path: path, Kind: Forbidden,
-			Message: "a pod's spec cannot change while it exists; delete it first, or apply with --replace",
+			Message: "a pod's spec cannot change while it exists" + ReplaceHint,
 		})
 	}
 	return errs

@@ -217,7 +217,7 @@ func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
 		return TemplateHash(&PodTemplate{Labels: s.Labels, Annotations: map[string]string{"expressions": fmt.Sprint(s.Expressions)}})
 	}
 	if hash(old.Spec.Selector) != hash(d.Spec.Selector) {
-		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable; delete it first, or apply with --replace"}}
+		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable" + ReplaceHint}}
 	}
 	return nil
 }

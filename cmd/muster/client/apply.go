@@ -223,7 +223,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 		return outcome{err: err}
 	}
 	if err := waitForDeletion(ctx, c, t, uid); err != nil {
-		return outcome{err: fmt.Errorf("it is being deleted and was not recreated: %w: apply it again once it is gone", err)}
+		return outcome{err: fmt.Errorf("it is being deleted and was not recreated (%s): apply it again once it is gone", cli.Explain(err))}
 	}
 	r, _ = x.update(ctx, c, false)
 	r.done = "replaced"

@@ -53,10 +53,11 @@ func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 	violation := func(field, description, why string) *errdetails.BadRequest_FieldViolation {
 		return &errdetails.BadRequest_FieldViolation{Field: field, Description: description, Reason: why}
 	}
-	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists", "Forbidden")
-	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists", "Forbidden")
-	selector := violation("spec.selector", "Invalid value: field is immutable", "Invalid")
-	host := violation("spec.containers[0].livenessProbe.httpGet.host", "Forbidden: a probe may ask the pod's own address only", "Forbidden")
+	const hint = "; delete it first, or apply with --replace" // a literal, because coordinators of other versions send it too
+	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
+	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
+	selector := violation("spec.selector", "Invalid value: field is immutable"+hint, "Invalid")
+	host := violation("spec.containers[0].livenessProbe.httpGet.host", `Forbidden: "immutable.example.com" is not allowed`, "Forbidden")
 	for _, c := range []struct {
 		found []*errdetails.BadRequest_FieldViolation
 		want  bool
@@ -159,11 +160,7 @@ func TestAPodOfADeploymentIsNotReplaced(t *testing.T) {
 }
 
 func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
-	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
-	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
-	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
-		t.Fatal(err)
-	}
+	s := realShell(t)
 	site := stored[strings.Index(stored, "---"):]
 	for _, step := range []struct{ text, did, replicas string }{
 		{site, "created", "1"},
@@ -177,5 +174,55 @@ func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 			t.Errorf("%s: %s replicas, want %s", step.did, got, step.replicas)
 		}
 		s.ok("scale", "deployment/site", "--replicas", "3")
+	}
+}
+
+// realShell returns a shell for a new real coordinator.
+func realShell(t *testing.T) *shell {
+	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
+	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
+	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestReplaceChangesEveryImmutableField(t *testing.T) {
+	s := realShell(t)
+	for i, c := range []struct{ version, kind, body, from, to string }{
+		{"v1", "Pod", "spec: {containers: [{name: c, command: [VALUE]}]}", "a", "b"},
+		{"apps/v1", "Deployment", "spec: {selector: {matchLabels: {app: VALUE}}, " +
+			"template: {metadata: {labels: {app: VALUE}}, spec: {containers: [{name: c, command: [x]}]}}}", "a", "b"},
+		{"v1", "Service", "spec: {clusterIP: VALUE, ports: [{port: 80}]}", `""`, "None"},
+		{"v1", "ConfigMap", "immutable: true\ndata: {k: VALUE}", "a", "b"},
+		{"v1", "ConfigMap", "immutable: VALUE", "true", "false"},
+		{"v1", "Secret", "immutable: true\nstringData: {k: VALUE}", "a", "b"},
+		{"v1", "Secret", "type: VALUE", "Opaque", "example.com/other"},
+	} {
+		text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmetadata: {name: x%d}\n%s\n", c.version, c.kind, i, c.body)
+		type step struct{ value, flag, want string }
+		steps := []step{
+			{c.from, "", " created\n"},
+			{c.to, "", "apply with --replace\n"},
+			{c.to, "--replace --dry-run=server", " replaced (server dry run)\n"},
+		}
+		if c.kind != "Pod" && c.kind != "Deployment" { // their deletion needs a leader, which this coordinator lacks
+			steps = append(steps, step{c.to, "--replace", " replaced\n"}, step{c.to, "", " unchanged\n"})
+		}
+		for _, step := range steps {
+			a := s.runWith(strings.ReplaceAll(text, "VALUE", step.value), strings.Fields("apply -f - "+step.flag)...)
+			if !strings.Contains(a.stdout+a.stderr, step.want) {
+				t.Errorf("%s with %s %s: got %+v, want %q", c.kind, step.value, step.flag, a, step.want)
+			}
+		}
+	}
+}
+
+func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
+	s := realShell(t)
+	s.runWith(stored, "apply", "-f", "-")
+	a := s.runWith(strings.Replace(stored, "[serve]", "[other]", 1), "apply", "-f", "-", "--replace", "--timeout", "2s")
+	if a.status != 1 || !strings.Contains(a.stderr, "was not recreated") {
+		t.Errorf("got %+v, want exit 1 and a report of the deletion", a)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // isImmutableError reports whether a write was rejected only because it changes immutable fields. With any other field error,
@@ -27,10 +28,7 @@ func isImmutableError(err error) bool {
 		if bad, ok := d.(*errdetails.BadRequest); ok {
 			for _, v := range bad.GetFieldViolations() {
 				found = true
-				inSpec := v.GetField() == "spec" || strings.HasPrefix(v.GetField(), "spec.")
-				pod := inSpec && v.GetReason() == "Forbidden" && strings.Contains(v.GetDescription(), "cannot change")
-				other := inSpec && strings.Contains(v.GetDescription(), "immutable")
-				if !pod && !other {
+				if !strings.HasSuffix(v.GetDescription(), spec.ReplaceHint) {
 					return false
 				}
 			}

@@ -350,11 +350,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: site}}}
 `
 
 func TestEveryKindIsLabelledComparedAndAppliedAsItIsPrinted(t *testing.T) {
-	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
-	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
-	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
-		t.Fatal(err)
-	}
+	s := realShell(t)
 	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 6 {
 		t.Fatalf("%+v", a)
 	}
