@@ -66,6 +66,8 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 	s := newShell(t)
 	for line, want := range map[string]string{
 		"":            "a command is missing",
+		"create -f x": `unknown command "create" for "muster" (did you mean "apply"?)`,
+		"--nope":      "unknown flag: --nope",
 		"gett":        `did you mean "agent" or "get"?`,
 		"coordinator": "--data-dir is required",
 		"coordinator --data-dir d --lease-ttl 1s":                        "3s",

@@ -68,7 +68,12 @@ The coordinator schedules them and moves them off lost nodes.
 
 To get started, run "muster dev", then "muster apply -f FILE" in another terminal.`
 	root.SilenceErrors, root.SilenceUsage = true, true
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return Usage(err) })
+	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if cmd.HasSubCommands() { // in "muster aply -f x", the mistake is the command and not the flag
+			err = cmp.Or(UnknownCommand(cmd, cmd.Flags().Args()), err)
+		}
+		return Usage(err)
+	})
 	for _, g := range []string{GroupServers, GroupObjects, GroupPods, GroupCluster} {
 		root.AddGroup(&cobra.Group{ID: g, Title: g + ":"})
 	}
@@ -121,7 +126,7 @@ func UnknownCommand(cmd *cobra.Command, args []string) error {
 	msg := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
 	cmd.SuggestionsMinimumDistance = 2
 	if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-		msg += fmt.Sprintf(`: did you mean "%s"?`, strings.Join(near, `" or "`))
+		msg += fmt.Sprintf(` (did you mean "%s"?)`, strings.Join(near, `" or "`))
 	}
 	return errors.New(msg)
 }
