@@ -100,14 +100,19 @@ func (d *description) template(t *musterv1.PodTemplate) {
 	d.head(0, "Pod Template")
 	d.line(1, "Labels", display.Labels(t.GetLabels())...)
 	d.optional(1, "Annotations", display.Labels(t.GetAnnotations())...)
-	for _, c := range t.GetSpec().GetInitContainers() {
-		d.line(1, "Init Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
-	}
-	for _, c := range t.GetSpec().GetContainers() {
-		d.line(1, "Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+	container := func(key string, c *musterv1.Container) {
+		d.line(1, key, c.GetName())
+		d.optional(2, "Image", c.GetImage())
+		d.command(c)
 		for _, k := range probesOf(c) {
 			d.line(2, k.name, probeText(k.probe))
 		}
+	}
+	for _, c := range t.GetSpec().GetInitContainers() {
+		container("Init Container", c)
+	}
+	for _, c := range t.GetSpec().GetContainers() {
+		container("Container", c)
 	}
 }
 

@@ -104,11 +104,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 		d.line(2, "Pull Policy", cmp.Or(c.GetImagePullPolicy(), string(spec.DefaultPullPolicy(c.GetImage()))))
 	}
 	d.optional(2, "Image ID", cs.GetImageId())
-	if len(c.GetCommand()) > 0 {
-		d.line(2, "Command", quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
-	} else if len(c.GetArgs()) > 0 {
-		d.line(2, "Args", quoteArgs(c.GetArgs()))
-	}
+	d.command(c)
 	d.optional(2, "Stop Signal", c.GetLifecycle().GetStopSignal())
 	d.optional(2, "ID", cs.GetId())
 	d.line(2, "State", containerState(cs.GetState())...)
@@ -266,4 +262,13 @@ func affinityTexts(a *spec.Affinity) (lines []string) {
 		}
 	}
 	return lines
+}
+
+// command writes the command and the arguments of a container, if it has any.
+func (d *description) command(c *musterv1.Container) {
+	if len(c.GetCommand()) > 0 {
+		d.line(2, "Command", quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+	} else if len(c.GetArgs()) > 0 {
+		d.line(2, "Args", quoteArgs(c.GetArgs()))
+	}
 }

@@ -133,7 +133,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	sameWords(t, "history", s.ok("rollout", "history", "deployment/site"), "deployment/site",
 		"REVISION CHANGE-CAUSE", "2 a reason", "4 <none>", "5 <none>")
 	sameWords(t, "history of one", s.ok("rollout", "history", "deployment/site", "--revision", "4"),
-		"deployment/site with revision #4", "Pod Template:", "Labels: app=web", `Container: main: four`)
+		"deployment/site with revision #4", "Pod Template:", "Labels: app=web", "Container: main", "Command: four")
 	if a := s.run("rollout", "history", "deployment/site", "--revision", "3"); a.status != 1 ||
 		!strings.Contains(a.stderr, "unable to find specified revision 3 in history") {
 		t.Errorf("of one that is not there: %d %q", a.status, a.stderr)
@@ -333,5 +333,13 @@ func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
 	}
 	if got := s.ok("delete", "pdb", "b"); got != "poddisruptionbudget/b deleted\n" || len(f.budgets) != 0 {
 		t.Errorf("delete: %q", got)
+	}
+}
+
+func TestDescribeShowsImagesOfPodTemplate(t *testing.T) {
+	s := realShell(t)
+	s.runWith(strings.Replace(stored, "command: [x]", "image: nginx", 1), "apply", "-f", "-")
+	if out := s.ok("describe", "deployment/site"); !strings.Contains(strings.Join(strings.Fields(out), " "), "Container: c Image: nginx") {
+		t.Errorf("the image is missing:\n%s", out)
 	}
 }
