@@ -188,7 +188,7 @@ func (a *API) completePodResponse(req kind.Request, old, object spec.Object, res
 	if ok && old != nil && p.Binding != nil && p.Binding.Class != spec.Fenced &&
 		pod.FailoverClass() == spec.Fenced && old.(*spec.Pod).FailoverClass() != spec.Fenced {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the running instance is still %s: if its node is lost, you must move it yourself; "+
-			"\"muster move %s\" starts it elsewhere as fenced", p.Binding.Class, pod.Name))
+			"\"muster move %s -n %s\" starts it elsewhere as fenced", p.Binding.Class, pod.Name, pod.Namespace))
 	}
 }
 

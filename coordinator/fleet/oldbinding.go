@@ -16,8 +16,8 @@ func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
 	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
-		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk\" marks it as Failed, "+
-			"once you know that it no longer runs", p.Name)
+		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
+			"once you know that it no longer runs", p.Name, p.Namespace)
 	case class == spec.Stay:
 		why = "the pod's failover class is stay"
 	case class == spec.Fenced && current != spec.Fenced:
@@ -25,7 +25,7 @@ func (p *Pod) StayReason() string {
 	default:
 		return ""
 	}
-	return fmt.Sprintf("%s: it moves with \"muster move %s --accept-risk\", once you know that it no longer runs there", why, p.Name)
+	return fmt.Sprintf("%s: run \"muster move %s --accept-risk -n %s\" once you know that the old instance is dead", why, p.Name, p.Namespace)
 }
 
 // OldBinding is a binding whose processes may still run, although it was replaced or its pod was deleted.
@@ -98,6 +98,7 @@ func (s *Index) WaitReason(p *spec.Pod) string {
 		nodes = append(nodes, o.Node)
 	}
 	slices.Sort(nodes)
-	return fmt.Sprintf("an earlier instance may still run on %s: the pod starts when the agent there has ended it, or with "+
-		"\"muster move %s --accept-risk\", once you know that it no longer runs", strings.Join(slices.Compact(nodes), ", "), p.Name)
+	return fmt.Sprintf("an earlier instance may still run on %s: the pod starts when the agent there has stopped it, or with "+
+		"\"muster move %s --accept-risk -n %s\", once you know that it no longer runs",
+		strings.Join(slices.Compact(nodes), ", "), p.Name, p.Namespace)
 }

@@ -265,7 +265,8 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 	t.cfg.Log.Warn("restarts of a deployment are deferred: too many of its pods are failing liveness", "deployment", o.name.String(),
 		"failing", o.last.Failing, "pods", o.last.Pods, "deferred", o.last.Deferred)
 	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred,
-		deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" restarts them one at a time", o.name.Name))
+		deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s -n %s\" restarts them one at a time",
+			o.name.Name, o.name.Namespace))
 }
 
 // deferralMessage explains why restarts are deferred. It contains no changing counts, so it does not cause status updates.
