@@ -276,7 +276,7 @@ func (a *Agent) serve(ctx context.Context) error {
 	if err := a.dir.WriteAddresses(a.advertised()); err != nil {
 		return err
 	}
-	a.log.Info("agent runs", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
+	a.log.Info("agent is running", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
 		"fence", a.runtimeInfo.Fence, "images", a.images.mode, "note", a.runtimeInfo.Note)
 	g, ctx := errgroup.WithContext(ctx)
 	start := func(parts ...func(context.Context) error) {

@@ -32,7 +32,7 @@ type Config struct {
 	Images string
 	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is a Docker config.json. Both are optional.
 	RegistryConfig, RegistryAuth string
-	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may be reached over plain HTTP.
+	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate.
 	InsecureRegistries []string
 	// Network is "host-gw" or "none". The default is host-gw if the machine supports it.
 	Network string

@@ -38,7 +38,7 @@ join: ["10.0.0.1:7700"]
 # if the node supports it, otherwise refuse)
 #images: ""
 
-# registries (HOST or HOST:PORT) that may be reached over plain HTTP
+# registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate
 #insecure-registry: []
 
 # node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch
@@ -50,7 +50,7 @@ join: ["10.0.0.1:7700"]
 # minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# whether metrics and health checks need a client certificate: required or none
+# whether metrics and health checks need a client certificate or token: required or none
 #metrics-auth: "required"
 
 # pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate

@@ -53,7 +53,7 @@ data-dir: /var/lib/muster/coordinator
 # minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# whether metrics and health checks need a client certificate: required or none
+# whether metrics and health checks need a client certificate or token: required or none
 #metrics-auth: "required"
 
 # name of this coordinator among the gossip members (default: coordinator-HOSTNAME)

@@ -55,7 +55,7 @@ var (
 	// ErrNotFound means that the pod or container is not on this node.
 	ErrNotFound = errors.New("not found on this node")
 	// ErrNotStarted means that the requested instance of a container, current or previous, does not exist yet.
-	ErrNotStarted = errors.New("no such instance of the container yet")
+	ErrNotStarted = errors.New("the requested instance has not run on this node")
 )
 
 // Config contains the node's settings and capabilities.

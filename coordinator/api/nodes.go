@@ -192,7 +192,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	switch pods := s.podsOn(name); {
 	case s.deps.Sessions.Connected(name) && !req.GetForce():
-		return nil, fmt.Errorf("node %s has a session; use --force to end it: %w", name, ErrNodeInUse)
+		return nil, fmt.Errorf("node %s has a connected agent (--force disconnects it): %w", name, ErrNodeInUse)
 	case pods > 0 && req.GetForce():
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)

@@ -256,7 +256,7 @@ func (a *API) reachablePod(namespace, name string) (fleet.Pod, error) {
 	switch {
 	case err != nil:
 	case p.Binding == nil:
-		err = fmt.Errorf("pod %s is bound to no node: %w", p.Key(), ErrNodeUnreachable)
+		err = fmt.Errorf("pod %s is not scheduled yet: %w", p.Key(), ErrNodeUnreachable)
 	case !a.deps.Sessions.Connected(p.Node()):
 		err = fmt.Errorf("pod %s on node %q: %w", p.Key(), p.Node(), ErrNodeUnreachable)
 	}
@@ -271,7 +271,7 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 	container := req.GetContainer()
 	if container == "" {
 		if len(p.Spec.Containers) != 1 {
-			return invalid("container", fmt.Sprintf("required: the pod has %d", len(p.Spec.Containers)))
+			return invalid("container", fmt.Sprintf("required: the pod has %d containers", len(p.Spec.Containers)))
 		}
 		container = p.Spec.Containers[0].Name
 	}

@@ -39,7 +39,7 @@ const (
 // Errors returned by Read, wrapped with details.
 var (
 	// ErrNotSnapshot means that the file has a different format.
-	ErrNotSnapshot = errors.New("not a snapshot of muster")
+	ErrNotSnapshot = errors.New("not a muster snapshot")
 	// ErrDamaged means that the file was truncated or modified.
 	ErrDamaged = errors.New("damaged: it was truncated or modified")
 	// ErrFormat means that the file was written by a newer version of muster.

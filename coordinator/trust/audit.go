@@ -13,7 +13,7 @@ import (
 // Audit logs the caller, its address, the method, the object's name and the error of a call. It never logs the object's content.
 // ctx must be the handler's context, and req may be nil.
 func Audit(ctx context.Context, log *slog.Logger, method string, req any, err error) {
-	who := "nobody"
+	who := "anonymous"
 	if p := principal(ctx); p.Kind != "" {
 		who = p.String()
 	}

@@ -601,7 +601,7 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 		},
 		{
 			identity.Principal{}, "/muster.agent.v1.AgentService/Join", &agentv1.JoinRequest{TokenId: "abc", Secret: "hidden", Node: "n2"}, nil,
-			`who=nobody remote=192.0.2.7:5 method=/muster.agent.v1.AgentService/Join node=n2 token_id=abc`,
+			`who=anonymous remote=192.0.2.7:5 method=/muster.agent.v1.AgentService/Join node=n2 token_id=abc`,
 		},
 	} {
 		var b strings.Builder

@@ -139,7 +139,7 @@ func testManifestErrors(t *testing.T, c *Cluster) {
 		{"wrong case", pod("case", ", Image: y, livenessprobe: {}"), 1, []string{"spec.containers[0].Image", "spec.containers[0].livenessprobe"}},
 		{"duplicate keys", pod("dup", ", command: [sleep, '2']"), 1, []string{`key "command" already set`}},
 		{"name: yes", pod("yes", ""), 1, []string{"metadata.name: Invalid value: true: must be a string"}},
-		{"empty", "---\n", 1, []string{"no object in it"}},
+		{"empty", "---\n", 1, []string{"no objects found"}},
 		{
 			"warnings alone", pod("warned", ", resources: {requests: {ephemeral-storage: 1Gi}}"), 0, []string{
 				"warning: spec.containers[0].resources.requests",

@@ -108,7 +108,7 @@ func (d *Dir) acquire(kind Kind, name string) error {
 		if pid := readPid(d.path); pid != 0 {
 			who = fmt.Sprintf("process %d", pid)
 		}
-		return fmt.Errorf("data directory %s is %w by %s: stop that first, or choose another with --data-dir", d.path, ErrInUse, who)
+		return fmt.Errorf("data directory %s is %w by %s: stop it first, or choose another directory with --data-dir", d.path, ErrInUse, who)
 	}
 	if err := d.checkMarker(kind, name); err != nil {
 		return err

@@ -208,13 +208,13 @@ func (t *builder) explainDeferredRestart() bool {
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
 		return false
 	}
-	t.conclude(Liveness, c.TransitionTime, "a liveness probe fails, and the restart is held: "+c.Message)
+	t.conclude(Liveness, c.TransitionTime, "a liveness probe fails, and the restart is deferred: "+c.Message)
 	for _, sc := range t.containers() {
 		if results := t.resultsOf(sc, spec.Liveness, ""); consecutiveFailures(results) > 0 {
 			t.addResults(sc, spec.Liveness, "")
 		}
 	}
-	t.step(Step{Time: c.TransitionTime, Kind: State, Text: "the restart is held: " + c.Message})
+	t.step(Step{Time: c.TransitionTime, Kind: State, Text: "the restart is deferred: " + c.Message})
 	slices.SortStableFunc(t.out.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })
 	return true
 }

@@ -117,7 +117,7 @@ func causeText(m *spec.Failover) string {
 	case "move":
 		return "a user requested the move"
 	case "taint":
-		return "a taint keeps it off node " + m.From
+		return "it does not tolerate a taint of node " + m.From
 	}
 	return m.Cause
 }

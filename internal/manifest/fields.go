@@ -86,7 +86,7 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) 
 		switch table[key] {
 		case supported:
 		case ignored:
-			d.warn(at, "ignored: it has no meaning here")
+			d.warn(at, "ignored: muster does not use this field")
 		case nested:
 			d.walkNested(at, key, fv, table)
 		default:

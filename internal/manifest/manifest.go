@@ -111,7 +111,7 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 		}
 	}
 	if len(objects) == 0 {
-		return nil, fmt.Errorf("%s: no object in it: want one with apiVersion, kind and metadata", source)
+		return nil, fmt.Errorf("%s: no objects found: want one with apiVersion, kind and metadata", source)
 	}
 	return objects, nil
 }

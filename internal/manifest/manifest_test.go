@@ -202,8 +202,8 @@ func TestOmittedFieldsStayUnset(t *testing.T) {
 
 func TestUnreadableFileIsAnError(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
-		{"empty", "", "f: no object in it"},
-		{"comments only", "# hello\n---\n# there\n", "f: no object in it"},
+		{"empty", "", "f: no objects found"},
+		{"comments only", "# hello\n---\n# there\n", "f: no objects found"},
 		{"not UTF-8", "kind: Pod\nname: \xff", "f: byte 16 is not UTF-8"},
 		{"UTF-16", "\xff\xfek\x00", "f: byte 0 is not UTF-8"},
 		{"large file", strings.Repeat("# x\n---\n", MaxFile/8+1), "f: 16777224 bytes; at most 16777216"},

@@ -74,14 +74,13 @@ func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err)
 
 // hints maps the reason of an API error to the next step for the user.
 var hints = map[string]string{
-	"NOT_FOUND":            `"muster get TYPE -A" lists the existing objects`,
 	"REVISION_CONFLICT":    "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":      "check whether the change was made before you run the command again",
 	"STORE_FULL":           "the store rejects writes until it is compacted or its quota is raised",
 	"NODE_IN_USE":          "stop its agent and let its pods move first",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
-	"NOT_HELD":             `there is nothing to resume: "muster get deployments -o wide" shows held restarts`,
+	"NOT_HELD":             `there is nothing to resume: "muster get deployments -o wide" shows "holding" while restarts are deferred`,
 	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,
 	"SECOND_INSTANCE_RISK": "pass --accept-risk if you know that the old instance is dead",
 	reason.NoOtherNode:     "uncordon or add a node, or delete the pod",
@@ -151,10 +150,11 @@ func Explain(err error) string {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}
-		return fmt.Sprintf(`cannot reach %s: %s: is it running? start one with "muster dev", or pass --context`, server,
+		return fmt.Sprintf(`cannot reach %s: %s: check that the coordinator is running, start a cluster with "muster dev", or pass --context`,
+			server,
 			transportCause(s.Message()))
 	case codes.DeadlineExceeded:
-		return fmt.Sprintf("%s did not respond in time: try again, or pass a longer --timeout", server)
+		return fmt.Sprintf("timed out waiting for %s: try again, or pass a longer --timeout", server)
 	case codes.Unimplemented:
 		return fmt.Sprintf("%s does not support this call (%s): its version differs from this client's (%s)", server,
 			s.Message(), version.Version)

@@ -101,7 +101,7 @@ func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool)
 		r.done += " (dry run)"
 	}
 	if r.node != "" {
-		fmt.Fprintf(o.env.Stderr, "%s: %s: would go to node %s\n", x.source, x.ref(), r.node)
+		fmt.Fprintf(o.env.Stderr, "%s: %s: would run on node %s\n", x.source, x.ref(), r.node)
 	}
 	fmt.Fprintf(o.env.Stdout, "%s %s\n", x.ref(), r.done)
 	return false

@@ -247,7 +247,8 @@ func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 	down.Server = "127.0.0.1:1"
 	set(down)
 	if a := s.run("status"); a.status != 1 ||
-		a.stderr != `cannot reach 127.0.0.1:1 (context "test"): connection refused: is it running? start one with "muster `+
+		a.stderr != `cannot reach 127.0.0.1:1 (context "test"): connection refused: check that the coordinator is running, `+
+			`start a cluster with "muster `+
 			`dev", or pass --context`+"\n" {
 		t.Errorf("closed port: %d %q", a.status, a.stderr)
 	}

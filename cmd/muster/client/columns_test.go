@@ -69,9 +69,9 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 		t.Errorf("nothing of all: %+v", a)
 	}
 	for line, want := range map[string]string{
-		"get pods --field-selector spec.hostNetwork=true": "pods are not selected by spec.hostNetwork: want one of " +
+		"get pods --field-selector spec.hostNetwork=true": "pods cannot be selected by spec.hostNetwork: want one of " +
 			"metadata.name, metadata.namespace, spec.nodeName, status.phase",
-		"get nodes --field-selector spec.nodeName=n1":   "nodes are not selected by spec.nodeName",
+		"get nodes --field-selector spec.nodeName=n1":   "nodes cannot be selected by spec.nodeName",
 		"get members --field-selector metadata.name=n1": "members have no such fields",
 		"get pods --field-selector frob":                "want FIELD=VALUE",
 		"get pods --sort-by {.a[}":                      "--sort-by: jsonpath",

@@ -190,7 +190,7 @@ func checkFields(k *objectType, terms []fieldTerm) error {
 	}
 	for _, t := range terms {
 		if !slices.Contains(supported, t.path) {
-			return cli.Usagef("--field-selector: %s are not selected by %s: want one of %s", k.plural, t.path, strings.Join(supported, ", "))
+			return cli.Usagef("--field-selector: %s cannot be selected by %s: want one of %s", k.plural, t.path, strings.Join(supported, ", "))
 		}
 	}
 	return nil

@@ -29,11 +29,11 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Session", session)
 	d.line(0, "Member", display.OrNone(s.GetMember()))
 	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
-	probes := "late " + lateProbes(late)
+	probes := lateProbes(late)
 	if late.GetBegun() > 0 {
 		probes += fmt.Sprintf(", by at most %v", late.GetMost().AsDuration().Round(time.Millisecond))
 	}
-	d.line(0, "Probes", probes)
+	d.line(0, "Late Probes", probes)
 	d.line(0, "Address", display.OrNone(f.GetAddress()))
 	d.line(0, "Guard", display.OrNone(f.GetGuardAddress()))
 	d.line(0, "Gossip", display.OrNone(f.GetGossipAddress()))
@@ -90,7 +90,7 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	}
 	guard := display.RestartLimiter(x)
 	if g, on := display.RestartLimit(x); on {
-		guard += fmt.Sprintf(": no more than %d%% of the pods are restarted by liveness within %v; held for at most %v", g.Share,
+		guard += fmt.Sprintf(": liveness restarts at most %d%% of the pods within %v; further restarts wait up to %v", g.Share,
 			g.Window, g.ReleaseAfter)
 	}
 	d.line(0, "Restart Guard", guard)
@@ -121,7 +121,7 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	d.meta(s.GetMeta())
 	d.line(0, "Selector", display.Labels(s.GetSpec().GetSelector())...)
 	m := s.GetMeta()
-	d.line(0, "DNS name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
+	d.line(0, "DNS Name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
 	in := s.GetSpec()
 	d.optional(0, "Type", in.GetType())
 	d.optional(0, "IP", in.GetClusterIp())

@@ -22,7 +22,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	d.line(0, "Started", timeAndAge(s.GetStartTime()))
 	failover := display.FailoverClass(p.GetFailoverClass())
 	if s.GetFence() != "" {
-		failover += ", fenced by " + s.GetFence()
+		failover += " (fence: " + s.GetFence() + ")"
 	}
 	if next := p.GetMeta().GetAnnotations()[spec.AnnotationFailover]; next != "" && next != display.FailoverClass(p.GetFailoverClass()) {
 		failover += ", started before the class was changed to " + next
@@ -217,7 +217,7 @@ func (d *description) placement(pb *musterv1.PodSpec) {
 	s := placementOf(pb)
 	d.optional(0, "Tolerations", each(s.Tolerations, tolerationText)...)
 	d.optional(0, "Spread Over", each(s.TopologySpreadConstraints, func(c spec.SpreadConstraint) string {
-		return fmt.Sprintf("%s by at most %d, %s", c.TopologyKey, c.MaxSkew, c.WhenUnsatisfiable)
+		return fmt.Sprintf("%s, max skew %d, %s", c.TopologyKey, c.MaxSkew, c.WhenUnsatisfiable)
 	})...)
 	d.optional(0, "Affinity", affinityTexts(&s.Affinity)...)
 }

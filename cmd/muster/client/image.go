@@ -40,20 +40,20 @@ func imageCommand(o *options) *cobra.Command {
 		}),
 		imageSubcommand(o, (*imageRun).pull, &cobra.Command{
 			Use: "pull IMAGE…", Short: "Pull images from their registries", Args: cobra.MinimumNArgs(1),
-			Long:    "Pull images from their registries, with each node's own credentials (--registry-auth). Needs the role editor.",
+			Long:    "Pull images from their registries, with each node's own credentials (--registry-auth). This needs the editor role.",
 			Example: "  muster image pull nginx:1.27\n  muster image pull registry.example.com/team/app:2 --node node-1",
 		}),
 		imageSubcommand(o, (*imageRun).importArchive, &cobra.Command{
 			Use: "import FILE|-", Aliases: []string{"load"}, Short: "Send an image archive to nodes", Args: cobra.ExactArgs(1),
 			Long: "Send a tar archive from \"docker save\" or in the OCI layout to nodes. It may be compressed with gzip or zstd.\n" +
-				"For several nodes, a pipe is first copied to a file in $TMPDIR. Needs the role admin.\n" +
+				"For several nodes, piped input is first copied to a file in $TMPDIR. This needs the admin role.\n" +
 				"A pod uses an imported image with the tag \"latest\" only if its imagePullPolicy is IfNotPresent or Never.",
 			Example: "  muster image import app.tar\n  docker save app:2 | muster image import - --node node-1",
 		}),
 		imageSubcommand(o, (*imageRun).remove, &cobra.Command{
 			Use: "remove IMAGE…", Aliases: []string{"rm"}, Short: "Remove stored images", Args: cobra.MinimumNArgs(1),
-			Long: "Remove a tag, and the image with its last tag. A digest or an ID removes the image with all its tags.\n" +
-				"Fails if a pod uses the image, or if no node has it. Needs the role admin.",
+			Long: "Remove a tag. Removing an image's last tag, its digest or its ID removes the whole image.\n" +
+				"The command fails if a pod uses the image, or if no node has it. This needs the admin role.",
 			Example: "  muster image remove nginx:1.27\n  muster image remove nginx:1.27 --node node-1",
 		}),
 	)

@@ -66,8 +66,8 @@ func metaCommand(o *options, m *metaField) *cobra.Command {
 		Short: "Update the " + m.plural + " of objects",
 		Long: fmt.Sprintf("Add, update or remove %s. KEY=VALUE sets a key, and KEY- removes it. Changing an existing %s\n"+
 			"requires --overwrite. The update is retried if the object is modified concurrently.", m.plural, m.noun),
-		Example: fmt.Sprintf("  muster %[1]s pod web team=blue\n  muster %[1]s pods -l app=web team- --overwrite\n"+
-			"  muster %[1]s node n1 topology.kubernetes.io/zone=a\n  muster %[1]s deployment/site --list", m.verb),
+		Example: fmt.Sprintf("  muster %[1]s pod web team=blue\n  muster %[1]s pods -l app=web team-\n"+
+			"  muster %[1]s node node-1 example.com/rack=a --overwrite\n  muster %[1]s deployment/site --list", m.verb),
 		RunE: func(cmd *cobra.Command, args []string) error { return runMeta(cmd.Context(), o, m, f, args) },
 	}
 	flags := cmd.Flags()
@@ -97,7 +97,7 @@ func (m *metaField) parse(args []string) (objects []string, changes []metaChange
 		if !sets {
 			if key, c.remove = strings.CutSuffix(a, "-"); !c.remove {
 				if len(changes) > 0 {
-					return nil, nil, cli.Usagef("%q after the first change: want KEY=VALUE or KEY-, and the objects before them", a)
+					return nil, nil, cli.Usagef("%q: want KEY=VALUE or KEY-; objects must come before the changes", a)
 				}
 				objects = append(objects, a)
 				continue

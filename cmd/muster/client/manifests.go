@@ -122,7 +122,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 	for _, f := range found {
 		ref := f.Source
 		if f.Name != "" {
-			ref += ": " + strings.ToLower(f.Kind) + "/" + f.Name
+			ref += ": " + strings.TrimPrefix(strings.ToLower(f.Kind)+"/", "/") + f.Name
 		}
 		for i := range f.Errors {
 			line := f.Errors[i].String()

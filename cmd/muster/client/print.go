@@ -149,7 +149,7 @@ func (p *printer) value(v any) error {
 		}
 		return err
 	}
-	return cli.Usagef("-o %s: not for this command", p.format)
+	return cli.Usagef("-o %s: this command does not support the format", p.format)
 }
 
 // tables prints a table for each run of items of the same kind.

@@ -206,7 +206,7 @@ func (o *options) local(t trial, host string) probe.Local {
 		return value, ok
 	})
 	for _, name := range missing {
-		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object,
+		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: only a node knows its value\n", t.object,
 			t.container.Name, t.kind, name)
 	}
 	dir := cmp.Or(t.container.WorkingDir, "/")

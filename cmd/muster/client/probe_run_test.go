@@ -85,7 +85,7 @@ func TestProbeRunRunsEachProbeOnce(t *testing.T) {
 		t.Fatalf("exit %d: %s%s", got.status, got.stdout, got.stderr)
 	}
 	const printed = "exec probes run on this machine, as you, not in their containers\n" +
-		"pod/web main liveness: variable NODE is not set: its value is known on a node only\n"
+		"pod/web main liveness: variable NODE is not set: only a node knows its value\n"
 	if got.stderr != printed {
 		t.Errorf("stderr %q, want %q", got.stderr, printed)
 	}

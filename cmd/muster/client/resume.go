@@ -11,10 +11,10 @@ import (
 
 func resumeCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resume [deployment/NAME]", Args: cobra.MaximumNArgs(1), Short: "Resume frozen failover or held restarts",
+		Use: "resume [deployment/NAME]", Args: cobra.MaximumNArgs(1), Short: "Resume frozen failover or deferred restarts",
 		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
 
-With a Deployment, release the restarts that are held because too many of its pods fail liveness. The pods restart
+With a Deployment, release the restarts that are deferred because too many of its pods fail liveness. The pods restart
 one at a time, each after the previous one is live or the restart window has passed.`,
 		Example: `  muster resume
   muster resume deployment/site`,

@@ -71,7 +71,7 @@ func rolloutCommand(o *options) *cobra.Command {
 		status, history, undo,
 		simple("restart", "Replace all pods of a Deployment", "restarted", func(d *musterv1.Deployment) error {
 			if d.GetSpec().GetPaused() {
-				return fmt.Errorf(`can't restart paused deployment/%s: "muster rollout resume" first`, d.GetMeta().GetName())
+				return fmt.Errorf(`can't restart paused deployment/%s: run "muster rollout resume" first`, d.GetMeta().GetName())
 			}
 			t := d.GetSpec().GetTemplate()
 			if t.GetAnnotations() == nil {
@@ -232,7 +232,7 @@ func rolloutUndo(ctx context.Context, o *options, c *client, name string, number
 	same := false
 	_, err = changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
 		if d.GetSpec().GetPaused() {
-			return fmt.Errorf(`cannot rollback paused deployment/%s: "muster rollout resume" first, then try again`, name)
+			return fmt.Errorf(`cannot rollback paused deployment/%s: run "muster rollout resume" first`, name)
 		}
 		same = proto.Equal(d.GetSpec().GetTemplate(), to.GetTemplate())
 		if same {

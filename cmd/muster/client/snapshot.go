@@ -154,5 +154,5 @@ func printSnapshot(out io.Writer, s *snapshot.Summary) error {
 	for _, f := range slices.Sorted(maps.Keys(s.Families)) {
 		rows = append(rows, [2]string{"  " + f, fmt.Sprint(s.Families[f])})
 	}
-	return printFields(out, 18, rows)
+	return printFields(out, 20, rows)
 }

@@ -24,7 +24,7 @@ func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 		says   string
 	}{
 		"snapshot verify " + none:                                           {1, "no such file"},
-		"snapshot verify " + garbage:                                        {1, "not a snapshot"},
+		"snapshot verify " + garbage:                                        {1, "not a muster snapshot"},
 		"snapshot verify " + cut:                                            {1, "damaged"},
 		"snapshot verify " + full:                                           {1, "empty"},
 		"snapshot verify " + dir:                                            {1, "not a regular file"},
@@ -32,7 +32,7 @@ func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 		"snapshot verify -o toml " + cut:                                    {2, "toml"},
 		"snapshot restore " + cut:                                           {2, "--data-dir"},
 		"snapshot restore " + none + " --data-dir " + fresh:                 {1, "no such file"},
-		"snapshot restore " + garbage + " --data-dir " + fresh:              {1, "not a snapshot"},
+		"snapshot restore " + garbage + " --data-dir " + fresh:              {1, "not a muster snapshot"},
 		"snapshot restore " + garbage + " --data-dir " + dir:                {1, "not empty"},
 		"snapshot restore x --data-dir y --secrets-key z --without-secrets": {2, "together"},
 		"snapshot save " + fresh:                                            {1, "no cluster"},

@@ -23,7 +23,7 @@ func taintCommand(o *options) *cobra.Command {
 
 For pods that do not tolerate the taint, NoSchedule excludes the node and PreferNoSchedule makes it the last choice.
 NoExecute also moves running pods away, after their tolerationSeconds if set.`,
-		Example: "  muster taint nodes n1 gpu=yes:NoSchedule\n  muster taint node/n1 gpu-",
+		Example: "  muster taint nodes node-1 gpu=yes:NoSchedule\n  muster taint node/node-1 gpu-",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			nodes, changes, err := parseTaints(args)
 			if err != nil {

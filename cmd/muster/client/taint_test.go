@@ -121,7 +121,7 @@ func TestSchedulingConstraintsAreShownAsApplied(t *testing.T) {
 	}
 	out := strings.Join(strings.Fields(s.ok("describe", "pod", "web")), " ")
 	for _, want := range []string{
-		"Tolerations: gpu=yes:NoSchedule every taint:NoExecute for 30s", "Spread Over: zone by at most 2, DoNotSchedule",
+		"Tolerations: gpu=yes:NoSchedule every taint:NoExecute for 30s", "Spread Over: zone, max skew 2, DoNotSchedule",
 		"Affinity: required node terms: 1 preferred node terms: 1 pod affinity, by zone preferred pod anti-affinity, by host, weight 100",
 	} {
 		if !strings.Contains(out, want) {

@@ -26,10 +26,17 @@ func waitCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
 		Short: "Wait for a condition on objects",
-		Long: `Wait until all given objects have a condition (with status V, default True), are deleted, exist, or have a field (with
-value V, default any). -l and --all select the objects that exist at the start. With --for=create, one match is enough.`,
+		Long: `Wait until all given objects meet the condition of --for:
+
+  condition=C[=V]    the condition C has the status V (default True)
+  jsonpath=PATH[=V]  the field exists, and has the value V if one is given
+  create             the object exists; with -l or --all, one match is enough
+  delete             the object is gone
+
+Except with create, -l and --all select the objects that exist when the command starts.`,
 		Example: "  muster wait --for=condition=Ready pod/web --timeout=30s\n  muster wait --for=delete pods -l app=web\n" +
-			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n  muster wait --for=condition=Ready=Unknown node/n1 --timeout=-1s\n" +
+			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n" +
+			"  muster wait --for=condition=Ready=Unknown node/node-1 --timeout=5m\n" +
 			"  muster wait --for=create pod/web",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {

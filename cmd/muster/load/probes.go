@@ -121,17 +121,17 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 			var targets []loadtest.Target
 			for i, k := range kinds {
 				if !slices.Contains(loadtest.TargetKinds, k) || slices.Contains(kinds[:i], k) {
-					return cli.Usagef("--kind %s: want each of %s once at most", k, strings.Join(loadtest.TargetKinds, ", "))
+					return cli.Usagef("--kind %s: want one of %s, without duplicates", k, strings.Join(loadtest.TargetKinds, ", "))
 				}
 				targets = append(targets, loadtest.Target{Kind: k, Port: port, Delay: delay, Body: body})
 			}
 			switch {
 			case len(targets) == 0:
-				return cli.Usagef("--kind: want one of %s at least", strings.Join(loadtest.TargetKinds, ", "))
+				return cli.Usagef("--kind: want at least one of %s", strings.Join(loadtest.TargetKinds, ", "))
 			case port < 0 || port > 65535:
 				return cli.Usagef("--port %d: must be 0 to 65535", port)
 			case port != 0 && len(targets) > 1:
-				return cli.Usagef("--port is for one kind: pass --kind too")
+				return cli.Usagef("--port requires a single --kind")
 			case delay < 0 || delay > loadtest.MaxDelay:
 				return cli.Usagef("--delay %v: must be 0 to %v", delay, loadtest.MaxDelay)
 			case body < 0 || body > loadtest.MaxBody:

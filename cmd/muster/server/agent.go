@@ -30,7 +30,8 @@ func (s *ImageFlags) Add(f *pflag.FlagSet) {
 		"or refuse (default: run if the node supports it, otherwise refuse)")
 	f.StringVar(&s.registryConfig, "registry-config", "", "directory with registry mirrors and CAs, in containerd's HOST/hosts.toml format")
 	f.StringVar(&s.registryAuth, "registry-auth", "", "Docker config.json file with registry credentials for all pods of the node")
-	f.StringSliceVar(&s.insecureRegistries, "insecure-registry", nil, "registries (HOST or HOST:PORT) that may be reached over plain HTTP")
+	f.StringSliceVar(&s.insecureRegistries, "insecure-registry", nil,
+		"registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate")
 }
 
 // Check validates the flags.
