@@ -129,7 +129,7 @@ func TestHelpAndCompletionPrintOutput(t *testing.T) {
 		"coordinator --help", "agent --help", "loadtest probes --help",
 	} {
 		if out := s.ok(strings.Fields(line)...); len(out) < 40 {
-			t.Errorf("%s says only %q", line, out)
+			t.Errorf("%s printed only %q", line, out)
 		}
 	}
 }
@@ -148,12 +148,12 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 		}
 		for line := range strings.Lines(c.Example) {
 			if !strings.HasPrefix(line, "  ") {
-				t.Errorf("%s: the example %q is not indented by two blanks", c.CommandPath(), line)
+				t.Errorf("%s: the example %q is not indented by two spaces", c.CommandPath(), line)
 			}
 		}
 		if !strings.Contains(c.Example, c.CommandPath()+" ") && !strings.HasSuffix(c.Example, c.CommandPath()) &&
 			!strings.Contains(c.Example, c.CommandPath()+"\n") {
-			t.Errorf("%s: its example is of something else:\n%s", c.CommandPath(), c.Example)
+			t.Errorf("%s: the example does not use the command:\n%s", c.CommandPath(), c.Example)
 		}
 	}
 	walk(newRoot(cli.Env{Getenv: func(string) string { return "" }}))

@@ -51,7 +51,7 @@ func analyze(t *testing.T, args ...string) (string, error) {
 		if os.Getenv("CI") != "" {
 			t.Fatal(`systemd-analyze is missing: run "make tools-ci"`)
 		}
-		t.Skip("no systemd-analyze here")
+		t.Skip("systemd-analyze is not installed")
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -119,7 +119,7 @@ func TestUnitsUseInstalledConfigFilesAndDirectories(t *testing.T) {
 		})
 		dir := "/var/lib/" + strings.Join(u["Service.StateDirectory"], "")
 		if !slices.Contains(f.given, [2]string{"data-dir", dir}) {
-			t.Errorf("%s: systemd makes %s, and the config file has %v", f.command, dir, f.given)
+			t.Errorf("%s: systemd creates %s, and the config file has %v", f.command, dir, f.given)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestSystemdRestartsAfterPanicButNotAfterConfigError(t *testing.T) {
 		u := unit(t, f.command)
 		if got, want := u["Service.RestartPreventExitStatus"], strconv.Itoa(bySystemd.status); !slices.Equal(got, []string{want}) ||
 			!slices.Equal(u["Service.Restart"], []string{"always"}) {
-			t.Errorf("%s: restarted %v but for status %v, want always but for %s", f.command, u["Service.Restart"], got, want)
+			t.Errorf("%s: Restart=%v except for status %v, want always except for %s", f.command, u["Service.Restart"], got, want)
 		}
 	}
 }

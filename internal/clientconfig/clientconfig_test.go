@@ -49,13 +49,13 @@ func TestSaveRoundTripsWithMode0600(t *testing.T) {
 
 func TestLoadErrorsNameTheField(t *testing.T) {
 	for name, c := range map[string]struct{ text, want string }{
-		"unknown field": {"contexts: [{name: a, server: h:1, sever: x}]", "sever"},
-		"doubled field": {"current-context: a\ncurrent-context: b", "current-context"},
-		"no name":       {"contexts: [{server: h:1}]", "contexts[0].name: required"},
-		"no server":     {"contexts: [{name: a}]", "contexts[0].server: required"},
-		"same name":     {"contexts: [{name: a, server: x}, {name: a, server: y}]", `contexts[1].name: duplicate name "a"`},
-		"not yaml":      {"{", "yaml"},
-		"too large":     {"# " + strings.Repeat("x", maxSize), "more than"},
+		"unknown field":   {"contexts: [{name: a, server: h:1, sever: x}]", "sever"},
+		"duplicate field": {"current-context: a\ncurrent-context: b", "current-context"},
+		"no name":         {"contexts: [{server: h:1}]", "contexts[0].name: required"},
+		"no server":       {"contexts: [{name: a}]", "contexts[0].server: required"},
+		"same name":       {"contexts: [{name: a, server: x}, {name: a, server: y}]", `contexts[1].name: duplicate name "a"`},
+		"not yaml":        {"{", "yaml"},
+		"too large":       {"# " + strings.Repeat("x", maxSize), "more than"},
 	} {
 		path := filepath.Join(t.TempDir(), "c.yaml")
 		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {
@@ -76,11 +76,11 @@ func TestContextSelection(t *testing.T) {
 		want   string
 		hasErr string
 	}{
-		"named":      {conf: Config{CurrentContext: "a", Contexts: []Context{a, b}}, ask: "b", want: "b"},
-		"current":    {conf: Config{CurrentContext: "b", Contexts: []Context{a, b}}, want: "b"},
-		"the only":   {conf: Config{Contexts: []Context{a}}, want: "a"},
-		"none named": {conf: Config{Contexts: []Context{a, b}}, hasErr: "pass --context, one of: a, b"},
-		"unknown":    {conf: Config{Contexts: []Context{a, b}}, ask: "c", hasErr: `no context "c": want one of a, b`},
+		"named":          {conf: Config{CurrentContext: "a", Contexts: []Context{a, b}}, ask: "b", want: "b"},
+		"current":        {conf: Config{CurrentContext: "b", Contexts: []Context{a, b}}, want: "b"},
+		"single context": {conf: Config{Contexts: []Context{a}}, want: "a"},
+		"none selected":  {conf: Config{Contexts: []Context{a, b}}, hasErr: "pass --context, one of: a, b"},
+		"unknown":        {conf: Config{Contexts: []Context{a, b}}, ask: "c", hasErr: `no context "c": want one of a, b`},
 	} {
 		got, err := c.conf.Context(c.ask)
 		if got.Name != c.want || (c.hasErr == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.hasErr) {

@@ -100,7 +100,7 @@ func TestListMayBeCommaSeparated(t *testing.T) {
 func TestErrorsNameTheSetting(t *testing.T) {
 	for _, row := range []struct{ name, file, env, want string }{
 		{"misspelt in the file", "data-dri: x", "", "data-dri: no such setting (did you mean data-dir?)"},
-		{"nothing like it", "zzzzzzzzzzz: x", "", "zzzzzzzzzzz: no such setting"},
+		{"no similar setting", "zzzzzzzzzzz: x", "", "zzzzzzzzzzz: no such setting"},
 		{
 			"misspelt in the environment", "", "MUSTER_AGENT_DATADIR=x",
 			"MUSTER_AGENT_DATADIR: no such setting (did you mean MUSTER_AGENT_DATA_DIR?)",
@@ -108,16 +108,16 @@ func TestErrorsNameTheSetting(t *testing.T) {
 		{"wrong case in the environment", "", "MUSTER_AGENT_data_dir=x", "no such setting"},
 		{"twice", "max-pods: 1\nmax-pods: 2", "", "max-pods"},
 		{"nested", "data-dir: {a: b}", "", "data-dir: a map"},
-		{"no map", "- a", "", "want a map"},
+		{"not a map", "- a", "", "want a map"},
 		{"no value", "data-dir:", "", "data-dir: no value"},
-		{"list for a text", "data-dir: [a]", "", "data-dir: a list"},
-		{"yes for a text", "data-dir: yes", "", "data-dir: true is not a string: put it in quotes"},
-		{"number for a text", "data-dir: 0x10", "", "data-dir: 16 is not a string"},
+		{"list for a string", "data-dir: [a]", "", "data-dir: a list"},
+		{"yes for a string", "data-dir: yes", "", "data-dir: true is not a string: put it in quotes"},
+		{"number for a string", "data-dir: 0x10", "", "data-dir: 16 is not a string"},
 		{"number for a duration", "lease-ttl: 5", "", "lease-ttl: 5 is not a duration"},
-		{"text for a number", "max-pods: many", "", `max-pods: "many" is not valid`},
+		{"string for a number", "max-pods: many", "", `max-pods: "many" is not valid`},
 		{"bad in the environment", "", "MUSTER_AGENT_LEASE_TTL=soon", `MUSTER_AGENT_LEASE_TTL: "soon" is not valid`},
 		{"bad although overridden", "max-pods: [1]", "MUSTER_AGENT_MAX_PODS=2", "max-pods: a list"},
-		{"a file in the file", "config-file: x", "", "config-file: no such setting"},
+		{"config-file in the file", "config-file: x", "", "config-file: no such setting"},
 		{"not YAML", "a: b: c", "", "agent.yaml"},
 		{"too large", "# " + strings.Repeat("x", maxFileSize), "", "more than"},
 	} {

@@ -85,7 +85,7 @@ func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 		}
 		for _, step := range s.Steps {
 			if step.Kind < Started || step.Text == "" {
-				t.Fatalf("a step says nothing: %+v", step)
+				t.Fatalf("incomplete step: %+v", step)
 			}
 		}
 		if f.Node != "" && !f.FromAgent && len(s.Notes) == 0 {

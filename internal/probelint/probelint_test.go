@@ -32,7 +32,7 @@ func TestRules(t *testing.T) {
 		change func(*spec.Pod)
 		want   []string
 	}{
-		"a good one":  {live(get("/healthz")), nil},
+		"good probe":  {live(get("/healthz")), nil},
 		"no liveness": {live(nil), []string{"no-liveness"}},
 		"no liveness with restartPolicy Never": {
 			func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil,
@@ -41,39 +41,40 @@ func TestRules(t *testing.T) {
 		"no liveness of a sidecar": {func(p *spec.Pod) {
 			p.Spec.InitContainers = []spec.Container{{Name: "i", RestartPolicy: spec.RestartAlways}}
 		}, []string{"no-liveness"}},
-		"liveness and readiness alike": {
+		"same liveness and readiness check": {
 			func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/healthz") }, []string{"same-question"},
 		},
-		"liveness and readiness apart": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready") }, nil},
-		"liveness asks for readiness":  {live(get("/api/readyz?verbose")), []string{"liveness-asks-dependencies"}},
-		"a word within a word":         {live(get("/already/dbx")), nil},
+		"different liveness and readiness checks": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready") }, nil},
+		"liveness uses a readiness path":          {live(get("/api/readyz?verbose")), []string{"liveness-asks-dependencies"}},
+		"keyword inside a longer word":            {live(get("/already/dbx")), nil},
 		"liveness elsewhere": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "10.0.0.1" })), []string{"liveness-elsewhere"},
 		},
 		"liveness on loopback": {live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "127.0.0.1" })), nil},
-		"a time-out of the period": {
+		"timeout equals period": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.Timeout = 10 * time.Second })), []string{"timeout-not-below-period"},
 		},
-		"a time-out and a period of a second": {live(with(get("/healthz"), func(p *spec.Probe) { p.Period = time.Second })), nil},
-		"alike, but liveness waits": {func(p *spec.Pod) {
+		"timeout and period of 1s": {live(with(get("/healthz"), func(p *spec.Probe) { p.Period = time.Second })), nil},
+		"same check, liveness fails later": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
 			c.Readiness = get("/healthz")
 			c.Liveness.FailureThreshold = 6
 		}, nil},
-		"curl":                   {live(command("/usr/bin/curl", "-f", "http://localhost/")), []string{"exec-of-a-client"}},
-		"curl in a script":       {live(sh("set -e; if curl -f http://localhost/; then exit 0; fi")), []string{"exec-of-a-client"}},
-		"nc in bash -ec":         {live(command("bash", "-ec", "nc -z localhost 80 || exit 1")), []string{"exec-of-a-client"}},
-		"curl only named":        {live(sh("test -f /tmp/curl && cat /etc/curl.conf")), nil},
-		"java":                   {live(command("java", "-jar", "probe.jar")), []string{"heavy-runtime"}},
-		"python in a script":     {live(sh("cd /srv && python3 check.py")), []string{"heavy-runtime"}},
-		"a loop":                 {live(sh("until test -f /tmp/up; do sleep 1; done")), []string{"retry-loop"}},
-		"a loop without a pause": {live(sh("for f in a b; do test -f $f || exit 1; done")), nil},
-		"many failures":          {live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 30 })), []string{"threshold-for-start"}},
+		"curl":                       {live(command("/usr/bin/curl", "-f", "http://localhost/")), []string{"exec-of-a-client"}},
+		"curl in a script":           {live(sh("set -e; if curl -f http://localhost/; then exit 0; fi")), []string{"exec-of-a-client"}},
+		"nc in bash -ec":             {live(command("bash", "-ec", "nc -z localhost 80 || exit 1")), []string{"exec-of-a-client"}},
+		"curl mentioned but not run": {live(sh("test -f /tmp/curl && cat /etc/curl.conf")), nil},
+		"java":                       {live(command("java", "-jar", "probe.jar")), []string{"heavy-runtime"}},
+		"python in a script":         {live(sh("cd /srv && python3 check.py")), []string{"heavy-runtime"}},
+		"a loop":                     {live(sh("until test -f /tmp/up; do sleep 1; done")), []string{"retry-loop"}},
+		"a loop without a pause":     {live(sh("for f in a b; do test -f $f || exit 1; done")), nil},
+		"many failures": {live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 30 })),
+			[]string{"threshold-for-start"}},
 		"many failures with a startup probe": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.FailureThreshold, c.Startup = 30, get("/healthz")
 		}, nil},
-		"so many that it takes ten minutes": {
+		"restart takes over ten minutes": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 61 })), []string{"slow-restart"},
 		},
 		"a long delay": {
@@ -83,7 +84,7 @@ func TestRules(t *testing.T) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.InitialDelay, c.Startup = time.Minute, get("/healthz")
 		}, nil},
-		"a readiness that asks dependencies": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready/db") }, nil},
+		"readiness checks dependencies": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready/db") }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &spec.Pod{
@@ -95,7 +96,7 @@ func TestRules(t *testing.T) {
 			for _, f := range Pod("spec", &p.Spec, nil) {
 				got = append(got, f.Rule)
 				if f.Path == "" || f.Message == "" || f.Fix == "" || f.Container == "" {
-					t.Errorf("finding %+v", f)
+					t.Errorf("incomplete warning %+v", f)
 				}
 			}
 			if !slices.Equal(got, tc.want) {

@@ -41,11 +41,11 @@ func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
 	}
 	comment := "# " + strings.Repeat("x", 4096-7) + "\n---\n"
 	if a := apply(strings.Repeat(comment, manifest.MaxFile/4096-1) + pod("d", 0)); a.status != 0 || a.stdout != "pod/d created\n" {
-		t.Errorf("almost as long as may be: exit %d, %q, %q", a.status, a.stdout, a.stderr)
+		t.Errorf("file just below the limit: exit %d, %q, %q", a.status, a.stdout, a.stderr)
 	}
 	a = apply(pod("e", manifest.MaxFile))
 	if a.status != 1 || a.stdout != "" || strings.Count(a.stderr, "\n") != 1 || !strings.Contains(a.stderr, "more than 16777216 bytes") {
-		t.Errorf("too long: exit %d, %q, %q", a.status, a.stdout, a.stderr)
+		t.Errorf("file above the limit: exit %d, %q, %q", a.status, a.stdout, a.stderr)
 	}
 }
 
@@ -89,16 +89,16 @@ func TestInOrderKeepsOrderAndStopsEarly(t *testing.T) {
 			return 2 * i
 		}, func(i, got int) bool {
 			if i != taken || got != 2*i {
-				t.Fatalf("took %d of %d, want %d", got, i, taken)
+				t.Fatalf("got result %d at index %d, want index %d", got, i, taken)
 			}
 			taken++
 			return i != stop
 		})
 		if want := min(n, stop+1); taken != want {
-			t.Errorf("took %d, want %d", taken, want)
+			t.Errorf("got %d results, want %d", taken, want)
 		}
 		if under.Load() != 0 || worst.Load() > int64(most) || begun.Load() > int64(n) {
-			t.Errorf("%d left running, %d at a time, %d begun", under.Load(), worst.Load(), begun.Load())
+			t.Errorf("%d calls still running, %d concurrent, %d started", under.Load(), worst.Load(), begun.Load())
 		}
 	})
 }

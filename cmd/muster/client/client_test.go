@@ -178,7 +178,7 @@ func TestClientConfigPrecedence(t *testing.T) {
 		return ""
 	}
 	if got := current(); got != "home" {
-		t.Errorf("from home: %q", got)
+		t.Errorf("config in HOME: %q", got)
 	}
 	s.env["MUSTER_CONTEXT"] = "other"
 	if got := current(); got != "other" {
@@ -198,7 +198,7 @@ func TestClientConfigPrecedence(t *testing.T) {
 	}
 	s.env["MUSTER_CONFIG"] = "/nowhere/c.yaml"
 	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, "no client config /nowhere/c.yaml: start a cluster") {
-		t.Errorf("a named file that is missing: %d %q", a.status, a.stderr)
+		t.Errorf("missing config file: %d %q", a.status, a.stderr)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 	}
 	out := s.ok("config", "export", dir)
 	if !strings.HasPrefix(out, "grpcurl -cacert "+dir+"/ca.pem") {
-		t.Errorf("config export says %q", out)
+		t.Errorf("config export printed %q", out)
 	}
 	for name, want := range map[string]string{"ca.pem": "CERTIFICATE", "cert.pem": "CERTIFICATE", "key.pem": "PRIVATE KEY"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
@@ -225,7 +225,7 @@ func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 		}
 	}
 	if a := s.run("config", "use-context", "nope"); a.status != 1 || !strings.Contains(a.stderr, `no context "nope": want one of test`) {
-		t.Errorf("use-context of an unknown one: %d %q", a.status, a.stderr)
+		t.Errorf("use-context with an unknown name: %d %q", a.status, a.stderr)
 	}
 	if out := s.ok("config", "use-context", "test"); out != "current context is now \"test\"\n" {
 		t.Errorf("use-context: %q", out)

@@ -62,11 +62,11 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 	}
 	if a := s.run("get", "pod", "nope", "web", "--ignore-not-found", "-o", "name"); a.status != 0 ||
 		a.stdout != "pod/web\n" || a.stderr != "" {
-		t.Errorf("--ignore-not-found of two: %+v", a)
+		t.Errorf("--ignore-not-found with two names: %+v", a)
 	}
 	if a := s.run("get", "all", "-n", "none"); a.status != 0 ||
 		a.stderr != "no pods, services, deployments in namespace \"none\" (-A shows all)\n" {
-		t.Errorf("nothing of all: %+v", a)
+		t.Errorf("get all without matches: %+v", a)
 	}
 	for line, want := range map[string]string{
 		"get pods --field-selector spec.hostNetwork=true": "pods cannot be selected by spec.hostNetwork: want one of " +
@@ -120,7 +120,7 @@ func TestWatchPrintsObjectOnceAfterItStopsMatching(t *testing.T) {
 	f.mu.Unlock()
 	eventually(t, stdout, `(?m)^web2 +0/1 +Running[^\n]*\nweb +0/1[^\n]*\nweb2 +0/1 +Running`)
 	if n := strings.Count(stdout.String(), "\nweb "); n != 1 {
-		t.Errorf("web came %d times after its first row:\n%s", n, stdout)
+		t.Errorf("web was printed %d times after its first row:\n%s", n, stdout)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestWatchOnlyOmitsInitialList(t *testing.T) {
 		eventually(t, stdout, "")
 	}
 	if strings.Contains(stdout.String(), "web") {
-		t.Errorf("it shows %q", stdout)
+		t.Errorf("unexpected output %q", stdout)
 	}
 }
 
@@ -153,6 +153,6 @@ func TestCustomColumnJoinsAllMatches(t *testing.T) {
 		t.Errorf("%q, %v, want %q", cells, err, want)
 	}
 	if _, err := parseJSONPath(".a["); err == nil {
-		t.Error("half a path is none")
+		t.Error("an incomplete JSONPath was accepted")
 	}
 }

@@ -142,11 +142,11 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	}
 	if a := s.run("get", "pods", "-n", "none"); a.status != 0 || a.stdout != "" ||
 		a.stderr != "no pods in namespace \"none\" (-A shows all)\n" {
-		t.Errorf("nothing there: %+v", a)
+		t.Errorf("empty list: %+v", a)
 	}
 	if a := s.run("get", "pods", "web", "nope"); a.status != 1 || !strings.Contains(a.stdout, "web ") ||
 		!strings.Contains(a.stderr, `pod "nope" not found`) {
-		t.Errorf("one of two is there: %+v", a)
+		t.Errorf("one of two objects exists: %+v", a)
 	}
 }
 
@@ -184,7 +184,8 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	if last := list["items"].([]any)[1].(map[string]any)["last"]; last != nil {
 		t.Errorf("without an attempt, last = %v, want null", last)
 	}
-	want := `{"time":"2026-01-02T03:04:05.6Z","container":"main","kind":"liveness","instance":"process://1","outcome":"failure","result":"failure",` +
+	want := `{"time":"2026-01-02T03:04:05.6Z","container":"main","kind":"liveness","instance":"process://1",` +
+		`"outcome":"failure","result":"failure",` +
 		`"duration_us":1200,"cpu_us":50,"lag_us":null,"output":"HTTP probe failed with statuscode: 500\n<&>"}` + "\n"
 	if got := s.ok("probe", "history", "web", "-o", "json"); got != want {
 		t.Errorf("probe history: %s want %s", got, want)
@@ -195,7 +196,7 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	calls := called[*musterv1.ListProbeResultsRequest](f)
 	if c := calls[len(calls)-1]; c.GetContainer() != "main" || c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP ||
 		c.GetLimit() != 7 || c.GetNamespace() != "default" {
-		t.Errorf("asked for %v", c)
+		t.Errorf("unexpected request %v", c)
 	}
 
 	fo := decode[struct{ Items []map[string]any }](t, s.ok("get", "failovers", "-ojson")).Items[0]
@@ -208,7 +209,7 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 		t.Errorf("phases_ms = %v", phases)
 	}
 	if got := decode[struct{ Items []any }](t, s.ok("get", "probes", "nope", "-ojson")); got.Items == nil || len(got.Items) != 0 {
-		t.Errorf("a list of none has items %v, want []", got.Items)
+		t.Errorf("an empty list has items %v, want []", got.Items)
 	}
 }
 
@@ -245,7 +246,7 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 		t.Errorf("delete: %q, there: %v", out, there("default/web"))
 	}
 	if c := called[*musterv1.DeletePodRequest](f); len(c) != 1 || c[0].GetGrace() == nil || c[0].GetGrace().AsDuration() != 0 {
-		t.Errorf("asked for %v", c)
+		t.Errorf("unexpected request %v", c)
 	}
 	if out := s.ok("delete", "po/web2", "--wait=false"); out != "pod/web2 deleted\n" || !there("default/web2") {
 		t.Errorf("delete --wait=false: %q, there: %v", out, there("default/web2"))
@@ -266,7 +267,7 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 	f.setPod(webPod("stuck", "n2", true))
 	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 ||
 		!strings.Contains(a.stderr, "pod/stuck is still being deleted after --timeout 2s") {
-		t.Errorf("delete that does not end: %+v", a)
+		t.Errorf("delete that times out: %+v", a)
 	}
 	if a := s.run("delete", "pod", "stuck", "--wait=false", "--allow-second-copy"); a.status != 0 ||
 		!strings.Contains(a.stderr, "may write to the same data") {
@@ -289,7 +290,7 @@ func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
 	}
 	if c := called[*musterv1.DeletePodRequest](f); len(c) != 1 || c[0].GetName() != "site-1" ||
 		c[0].GetGrace().AsDuration() != time.Second || c[0].GetUid() != "uid-site-1" {
-		t.Errorf("pods asked to go: %v", c)
+		t.Errorf("pod deletion requests: %v", c)
 	}
 }
 
@@ -311,7 +312,7 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	go func() { done <- s.run("wait", "--for=condition=ready", "pod/web", "pod/web2", "--timeout", "10s") }()
 	select {
 	case a := <-done:
-		t.Fatalf("returned before it was so: %+v", a)
+		t.Fatalf("wait returned before the condition was met: %+v", a)
 	case <-time.After(100 * time.Millisecond):
 	}
 	f.setPod(webPod("web2", "n2", true))
@@ -329,10 +330,10 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 		t.Errorf("wait that times out: %+v", a)
 	}
 	if a := s.run("wait", "--for=condition=Ready", "pod/nope"); a.status != 1 || !strings.Contains(a.stderr, `pod "nope" not found`) {
-		t.Errorf("wait for what is not there: %+v", a)
+		t.Errorf("wait for a missing object: %+v", a)
 	}
 	if a := s.run("wait", "--for=condition=Ready", "pods", "-l", "app=nope"); a.status != 1 || !strings.Contains(a.stderr, "nothing matches") {
-		t.Errorf("wait for nothing: %+v", a)
+		t.Errorf("wait without matching objects: %+v", a)
 	}
 	go func() { done <- s.run("wait", "--for=create", "pod/late") }()
 	f.setPod(webPod("late", "n1", true))
@@ -372,7 +373,7 @@ func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
 	sameWords(t, "get -w", stdout.String(), "NAME READY STATUS RESTARTS AGE",
 		"web2 0/1 Running 2 (12m ago) 15m", "web2 1/1 Running 2 (12m ago) 15m")
 	if a := s.run("get", "pods", "web2", "-w", "--timeout", "2s"); a.status != 0 || !strings.Contains(a.stdout, "\nweb2 ") {
-		t.Errorf("get -w that has ended by its time: %+v", a)
+		t.Errorf("get -w after --timeout: %+v", a)
 	}
 }
 
@@ -395,12 +396,12 @@ func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 	}
 	if c := called[*musterv1.CreateTokenRequest](f); c[0].GetRole() != musterv1.Role_ROLE_NODE ||
 		c[0].GetUses() != 1 || c[0].GetTtl().AsDuration() != time.Hour {
-		t.Errorf("the default serves %v, want one agent for an hour", c[0])
+		t.Errorf("the default request is %v, want one agent for an hour", c[0])
 	}
 	s.ok("token", "create", "--role", "viewer", "--ttl", "5m", "--uses", "3")
 	if c := called[*musterv1.CreateTokenRequest](f); c[1].GetRole() != musterv1.Role_ROLE_VIEWER ||
 		c[1].GetUses() != 3 || c[1].GetTtl().AsDuration() != 5*time.Minute {
-		t.Errorf("asked for %v", c[1])
+		t.Errorf("unexpected request %v", c[1])
 	}
 	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE", "id node 1 59m 13m")
 	if got := s.ok("token", "revoke", "id"); got != "token id revoked\n" {
@@ -476,7 +477,10 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 	c.Env = []*musterv1.EnvVar{{Name: "IP", FieldPath: "status.podIP"}, {Name: "A", Value: "b"}}
 	c.Requests = &musterv1.ResourceList{MilliCpu: 100, MemoryBytes: 1 << 20}
 	c.Liveness = &musterv1.Probe{
-		Handler: &musterv1.Probe_TcpSocket{TcpSocket: &musterv1.TcpSocketAction{Port: &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 80}}}}, Period: seconds(0.2), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
+		Handler: &musterv1.Probe_TcpSocket{TcpSocket: &musterv1.TcpSocketAction{
+			Port: &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 80}},
+		}},
+		Period: seconds(0.2), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
 	}
 	p.Spec.TerminationGrace = seconds(0)
 	f.setPod(p)

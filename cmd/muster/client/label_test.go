@@ -50,14 +50,14 @@ func TestEditRetriesAfterConflict(t *testing.T) {
 	f.conflicts = 3
 	s := newShell(t, f)
 	if out := s.ok("label", "pod", "web", "a=b"); out != "pod/web labeled\n" {
-		t.Errorf("after three lost races: %q", out)
+		t.Errorf("after three conflicts: %q", out)
 	}
 	if n := len(called[*musterv1.UpdatePodRequest](f)); n != 4 {
 		t.Errorf("%d writes, want 4", n)
 	}
 	f.conflicts = 1000
 	if a := s.run("label", "pod", "web", "a=c", "--overwrite"); a.status != 1 || !strings.Contains(a.stderr, "run the command again") {
-		t.Errorf("where every race is lost: %+v", a)
+		t.Errorf("with a conflict on every write: %+v", a)
 	}
 }
 

@@ -37,7 +37,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-var update = flag.Bool("update", false, "write what is answered into testdata/wrong.golden, and deploy/agent.yaml and coordinator.yaml")
+var update = flag.Bool("update", false, "update the golden files in testdata")
 
 // apiStubs replaces the leader, sessions and tokens behind the real API. No node is connected, and pods with the node selector
 // "nowhere" are unschedulable.
@@ -305,17 +305,16 @@ func TestMessagesForWrongInput(t *testing.T) {
 	is, should := strings.Split(got.String(), "\n\n"), strings.Split(string(want), "\n\n")
 	for i := range max(len(is), len(should)) {
 		if i >= len(is) || i >= len(should) || is[i] != should[i] {
-			t.Fatalf("answered\n%s\nwant\n%s\n(-update takes it over)",
+			t.Fatalf("got\n%s\nwant\n%s\n(run with -update to accept the change)",
 				strings.Join(is[i:min(i+1, len(is))], ""), strings.Join(should[i:min(i+1, len(should))], ""))
 		}
 	}
 }
 
 // nextStep matches messages that suggest an action, list valid values or name a field.
-var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported ` +
-	`value|supported values|not built yet|Not built yet|a manifest is|` +
-	`Required value|unknown field|Duplicate value|there is |directory has no|want one of |delete it first|create ` +
-	`it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
+var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported value|supported values|` +
+	`[Nn]ot built yet|a manifest is|Required value|unknown field|Duplicate value|there is |directory has no|want one of |` +
+	`delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
 
 func hasNextStep(text string) bool {
 	for line := range strings.Lines(text) {
@@ -349,7 +348,7 @@ metadata: {name: most}
 spec: {minAvailable: 1, selector: {matchLabels: {app: site}}}
 `
 
-func TestEveryKindIsLabelledComparedAndAppliedAsItIsPrinted(t *testing.T) {
+func TestEveryKindSupportsLabelDiffAndReapply(t *testing.T) {
 	s := realShell(t)
 	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 6 {
 		t.Fatalf("%+v", a)
@@ -366,13 +365,13 @@ func TestEveryKindIsLabelledComparedAndAppliedAsItIsPrinted(t *testing.T) {
 		}
 		text := s.ok("get", object, "-o", "yaml")
 		if a := s.runWith(text, "apply", "-f", "-"); a.stdout != object+" unchanged\n" || a.stderr != "" {
-			t.Errorf("apply of what get prints: %+v", a)
+			t.Errorf("apply of the output of get: %+v", a)
 		}
 		if a := s.runWith(text, "diff", "-f", "-"); a != (result{}) {
-			t.Errorf("diff of what get prints: %+v", a)
+			t.Errorf("diff of the output of get: %+v", a)
 		}
 		if a := s.runWith(text, "apply", "-f", "-", "--dry-run=client"); a.stdout != object+" unchanged (dry run)\n" {
-			t.Errorf("client dry run of what get prints: %+v", a)
+			t.Errorf("client dry run of the output of get: %+v", a)
 		}
 		if a := s.runWith(strings.ReplaceAll(text, "blue", "red"), "diff", "-f", "-"); a.status != 1 ||
 			!strings.Contains(a.stdout, "-    team: blue\n+    team: red\n") {

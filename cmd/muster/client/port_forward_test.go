@@ -132,7 +132,7 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
 	refusing := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 81\n`)[1]
 	if answer, err := roundTrip(refusing, "x"); err == nil && answer != "" {
-		t.Errorf("a port that refuses says %q", answer)
+		t.Errorf("message for a closed port: %q", answer)
 	}
 	eventually(t, stderr, `(?m)^connection from 127.0.0.1:\d+ to port 81 of pod/web: nothing listens there: `)
 	long := strings.Repeat("hello", 50_000)
@@ -149,10 +149,10 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 		t.Errorf("after Ctrl-C: exit %d, %s", code, stderr)
 	}
 	if strings.Count(stderr.String(), "\n") != 1 {
-		t.Errorf("it said %q", stderr)
+		t.Errorf("unexpected message %q", stderr)
 	}
 	if _, err := net.Dial("tcp", open); err == nil {
-		t.Error("it still listens")
+		t.Error("the local port is still open")
 	}
 }
 
@@ -178,7 +178,7 @@ func TestPortForwardLimitsConnections(t *testing.T) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal("it takes no more connections")
+			t.Fatal("port-forward accepts no more connections")
 		}
 	}
 }
@@ -192,7 +192,7 @@ func TestPortForwardStopsWhenPodIsGone(t *testing.T) {
 	delete(f.pods, "default/web")
 	f.mu.Unlock()
 	if _, err := roundTrip(open, "x"); err == nil || errors.Is(err, context.Canceled) {
-		t.Errorf("the pod is gone, and its port answers: %v", err)
+		t.Errorf("the port responds although the pod is gone: %v", err)
 	}
 	eventually(t, stderr, `^pod "web" not found in namespace "default"`)
 	if code := stop(); code != 1 {

@@ -55,7 +55,8 @@ spec:
   containers:
   - name: main
     command: [serve]
-    env: [{name: WORD, value: hello}, {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}, {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+    env: [{name: WORD, value: hello}, {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}},
+      {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
     ports: [{name: http, containerPort: HTTP}]
     livenessProbe: {exec: {command: [sh, -c, "echo $(WORD) $IP $NODE; exit 0"]}, initialDelaySeconds: 3600}
     readinessProbe: {httpGet: {port: http, path: /ok}}
@@ -129,26 +130,27 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 	s := newShell(t, nil)
 	s.env["PATH"] = os.Getenv("PATH")
 	pod := func(probe string) string {
-		return file(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"livenessProbe":%s}]}}`, probe))
+		return file(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},`+
+			`"spec":{"containers":[{"name":"c","command":["x"],"livenessProbe":%s}]}}`, probe))
 	}
 	for name, c := range map[string]struct {
 		probe, args     string
 		stdout, printed string
 	}{
-		"it fails": {
+		"failing probe": {
 			fmt.Sprintf(`{"httpGet":{"port":%d}}`, httpPort), "", "HTTP probe failed with statuscode: 500", "1 of 1 probes failed\n",
 		},
-		"a command fails":    {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
-		"it cannot be tried": {`{"exec":{"command":["no-such-program"]}}`, "", "errored", "1 of 1 probes failed\n"},
-		"a port's name":      {`{"httpGet":{"port":"nope"}}`, "", `port "nope" not found`, "1 of 1 probes failed\n"},
+		"failing command":   {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
+		"probe cannot run":  {`{"exec":{"command":["no-such-program"]}}`, "", "errored", "1 of 1 probes failed\n"},
+		"unknown port name": {`{"httpGet":{"port":"nope"}}`, "", `port "nope" not found`, "1 of 1 probes failed\n"},
 		"another machine": {
 			`{"exec":{"command":["true"]}}`, "--address 192.0.2.1", "",
 			"skipped: exec probes run locally, and 192.0.2.1 is another machine\nno probes to run\n",
 		},
-		"no such container":   {`{"exec":{"command":["true"]}}`, "-c other", "", "no probes to run\n"},
-		"what is wrong in it": {`{"httpGet":{"port":0}}`, "", "", "livenessProbe.httpGet.port: Invalid value: 0"},
-		"unknown field":       {`{"grpc":{"port":1,"host":"x"}}`, "", "", "livenessProbe.grpc.host: Invalid value: unknown field"},
-		"a probe's other host": {
+		"no such container": {`{"exec":{"command":["true"]}}`, "-c other", "", "no probes to run\n"},
+		"invalid probe":     {`{"httpGet":{"port":0}}`, "", "", "livenessProbe.httpGet.port: Invalid value: 0"},
+		"unknown field":     {`{"grpc":{"port":1,"host":"x"}}`, "", "", "livenessProbe.grpc.host: Invalid value: unknown field"},
+		"probe with a host": {
 			`{"tcpSocket":{"port":1,"host":"127.0.0.9"}}`, "--address 192.0.2.1",
 			"dial tcp 127.0.0.9:1: connect: connection refused", "1 of 1 probes failed\n",
 		},
@@ -182,7 +184,7 @@ func TestParseProbeHost(t *testing.T) {
 	} {
 		host, here, err := parseProbeHost(address)
 		if err != nil || host != want.host || here != want.here {
-			t.Errorf("%s: %s, here %v, %v; want %+v", address, host, here, err, want)
+			t.Errorf("%s: %s, local %v, %v; want %+v", address, host, here, err, want)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 	calls := called[*musterv1.WatchProbeResultsRequest](f)
 	if c := calls[len(calls)-1]; c.GetPod() != "web" || c.GetNamespace() != "default" || c.GetContainer() != "main" ||
 		c.GetKind() != musterv1.ProbeKind_PROBE_KIND_STARTUP {
-		t.Errorf("asked for %v", c)
+		t.Errorf("unexpected request %v", c)
 	}
 }
 

@@ -62,7 +62,7 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 	want := "Waiting for deployment \"site\" rollout to finish: 2 of 3 updated replicas are available...\n" +
 		"deployment \"site\" successfully rolled out\n"
 	if got := s.ok("rollout", "status", "deploy", "site"); got != want {
-		t.Errorf("followed: %q, want %q", got, want)
+		t.Errorf("watched status: %q, want %q", got, want)
 	}
 	f.synced = nil
 	f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 2 })
@@ -79,7 +79,7 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 	})
 	if a := s.run("rollout", "status", "deployment/site"); a.status != 1 ||
 		!strings.Contains(a.stderr, `deployment "site" exceeded its progress deadline`) {
-		t.Errorf("the deadline: %d %q", a.status, a.stderr)
+		t.Errorf("progress deadline exceeded: %d %q", a.status, a.stderr)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	s := newShell(t, f)
 	if a := s.run("rollout", "undo", "deployment/site"); a.status != 1 ||
 		!strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
-		t.Errorf("without any: %d %q", a.status, a.stderr)
+		t.Errorf("without history: %d %q", a.status, a.stderr)
 	}
 	f.revisions = []*musterv1.DeploymentRevision{revisionOf(2, "two", "a\nreason"), revisionOf(4, "four", ""), revisionOf(5, "five", "")}
 	f.site(func(d *musterv1.Deployment) { d.Spec.Template = revisionOf(5, "five", "").GetTemplate() })
@@ -136,7 +136,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 		"deployment/site with revision #4", "Pod Template:", "Labels: app=web", "Container: main", "Command: four")
 	if a := s.run("rollout", "history", "deployment/site", "--revision", "3"); a.status != 1 ||
 		!strings.Contains(a.stderr, "unable to find specified revision 3 in history") {
-		t.Errorf("of one that is not there: %d %q", a.status, a.stderr)
+		t.Errorf("unknown revision: %d %q", a.status, a.stderr)
 	}
 	runs := func() string {
 		return f.deployments["default/site"].GetSpec().GetTemplate().GetSpec().GetContainers()[0].GetCommand()[0]
@@ -204,7 +204,7 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 	}
 	if g := called[*musterv1.EvictPodRequest](f); g[len(g)-1].GetGrace().AsDuration() != 3*time.Second ||
 		g[len(g)-1].GetNode() != "n1" || g[len(g)-1].GetUid() == "" {
-		t.Errorf("asked for %v", g[len(g)-1])
+		t.Errorf("unexpected request %v", g[len(g)-1])
 	}
 	if got := s.ok("drain", "n1"); got != "node/n1 already cordoned\nnode/n1 drained\n" {
 		t.Errorf("again: %q", got)
@@ -247,7 +247,7 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 	})
 	a = s.run("drain", "n1")
 	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and cannot be evicted\npod default/web fits on no other node") {
-		t.Errorf("without a place: %d\n%s", a.status, a.stderr)
+		t.Errorf("with no other node: %d\n%s", a.status, a.stderr)
 	}
 }
 
@@ -259,7 +259,7 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 		return withReason(codes.FailedPrecondition, "it has finished: there is nothing to move", "FINISHED")
 	}
 	if a := s.run("drain", "n1"); a.status != 0 || a.stderr != "" || a.stdout != "node/n1 cordoned\nnode/n1 drained\n" {
-		t.Errorf("before it is asked to leave: %d\n%s\n%s", a.status, a.stdout, a.stderr)
+		t.Errorf("before the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.locked(func() {
 		f.deleteAfter = -1 // the pod never leaves
@@ -271,7 +271,7 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 		}
 	})
 	if a := s.run("drain", "n1", "--timeout", "20s"); a.status != 0 || a.stderr != "" || strings.Contains(a.stdout, "moved") {
-		t.Errorf("after that: %d\n%s\n%s", a.status, a.stdout, a.stderr)
+		t.Errorf("after the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 }
 

@@ -43,6 +43,6 @@ func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 		}
 	}
 	if entries, _ := os.ReadDir(dir); len(entries) != 3 {
-		t.Errorf("something was left: %v", entries)
+		t.Errorf("leftover files: %v", entries)
 	}
 }

@@ -28,7 +28,7 @@ func TestTaintsAreAddedAndRemoved(t *testing.T) {
 		{"taint nodes n1 n2 a:NoExecute", "node/n1 tainted\nnode/n2 tainted\n", "a:NoExecute"},
 	} {
 		if got := s.ok(strings.Fields(tc.line)...); got != tc.says || taints() != tc.then {
-			t.Errorf("%s: says %q, then %q; want %q and %q", tc.line, got, taints(), tc.says, tc.then)
+			t.Errorf("%s: got output %q and taints %q; want %q and %q", tc.line, got, taints(), tc.says, tc.then)
 		}
 	}
 	n := called[*musterv1.UpdateNodeRequest](f)[0].GetNode()
@@ -88,10 +88,11 @@ spec:
       - {topologyKey: zone, labelSelector: {}, namespaces: [data]}
     podAntiAffinity:
       preferredDuringSchedulingIgnoredDuringExecution:
-      - {weight: 100, podAffinityTerm: {topologyKey: host, namespaceSelector: {}, labelSelector: {matchExpressions: [{key: app, operator: NotIn, values: [db]}]}}}
+      - {weight: 100, podAffinityTerm: {topologyKey: host, namespaceSelector: {},
+         labelSelector: {matchExpressions: [{key: app, operator: NotIn, values: [db]}]}}}
   topologySpreadConstraints:
-  - {maxSkew: 2, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, minDomains: 3, labelSelector: {matchLabels: {app: web}}, matchLabelKeys: [hash],
-     nodeAffinityPolicy: Ignore, nodeTaintsPolicy: Honor}
+  - {maxSkew: 2, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, minDomains: 3, labelSelector: {matchLabels: {app: web}},
+     matchLabelKeys: [hash], nodeAffinityPolicy: Ignore, nodeTaintsPolicy: Honor}
 `
 
 func TestSchedulingConstraintsAreShownAsApplied(t *testing.T) {

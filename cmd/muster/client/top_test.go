@@ -119,7 +119,7 @@ func TestTopTablesMatchKubectl(t *testing.T) {
 		}
 	}
 	if a := s.run("top", "pods", "-n", "none"); a.status != 0 || a.stderr != "no pods in namespace \"none\" (-A shows all)\n" {
-		t.Errorf("nothing there: %+v", a)
+		t.Errorf("empty list: %+v", a)
 	}
 	for _, line := range []string{
 		"top pods web -A", "top pods web -l a=b", "top nodes --sort-by name", "top pods a b", "top", "top services", "top probes -o wide",
@@ -171,16 +171,16 @@ func TestTopJSONUsesNullForUnknownValues(t *testing.T) {
 	probes := list("top", "probes")
 	if p := probes[0]; p["cpu_per_minute_ms"] != 2548.3 || p["cpu_per_attempt_us"] != 42500.0 ||
 		p["limit_cpu_cores"] != 0.1 || p["limit_share"] != 0.425 || p["kind"] != "startup" {
-		t.Errorf("the dearest: %v", p)
+		t.Errorf("most expensive probe: %v", p)
 	}
 	if p := probes[1]; p["attempts_per_minute"] != 0.0 || p["cpu_per_minute_ms"] != 0.0 ||
 		p["limit_cpu_cores"] != nil || p["limit_share"] != nil {
-		t.Errorf("one that rests: %v", p)
+		t.Errorf("idle probe: %v", p)
 	}
 	if p := probes[2]; p["cpu_per_minute_ms"] != nil || p["cpu_per_attempt_us"] != nil || p["limit_share"] != nil {
-		t.Errorf("one that is not measured: %v", p)
+		t.Errorf("unmeasured probe: %v", p)
 	}
 	if items := list("top", "pods", "-n", "none"); items == nil || len(items) != 0 {
-		t.Errorf("a list of none has items %v, want []", items)
+		t.Errorf("an empty list has items %v, want []", items)
 	}
 }

@@ -24,7 +24,7 @@ func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	if a := s.run("wait", "--for=condition=Ready", "pod/web", "--timeout=0"); a.status != 0 || a.stdout != "pod/web condition met\n" {
-		t.Errorf("it is so: %+v", a)
+		t.Errorf("condition already met: %+v", a)
 	}
 	for line, want := range map[string]string{
 		"wait --for=condition=Ready pod/web2 --timeout=0": `condition=Ready of pod/web2 is not met: see "muster describe pod web2"`,
@@ -39,7 +39,7 @@ func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
 	go func() { done <- s.run("wait", "--for=condition=Ready", "pods", "--all", "--timeout=-1s") }()
 	f.setPod(webPod("web2", "n2", true))
 	if a := <-done; a.status != 0 || a.stdout != "pod/web condition met\npod/web2 condition met\n" {
-		t.Errorf("a negative one: %+v", a)
+		t.Errorf("negative timeout: %+v", a)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestWaitForCreateNeedsOneMatch(t *testing.T) {
 	eventually(t, stdout, `^pod/late condition met\n$`)
 	if a := s.run("wait", "--for=create", "pods", "-l", "app=never", "--timeout=50ms"); a.status != 1 ||
 		a.stderr != "timed out after 50ms waiting for one of the pods: create it, or wait longer\n" {
-		t.Errorf("none comes: %+v", a)
+		t.Errorf("no object is created: %+v", a)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestWaitIgnoresConditionOfOlderGeneration(t *testing.T) {
 		}
 	}
 	if hasCondition(object(1, 2), "available", "true") || !hasCondition(object(2, 2), "available", "true") {
-		t.Error("an older observation counts, or the newest does not")
+		t.Error("want only the condition of the current generation to count")
 	}
 }
 

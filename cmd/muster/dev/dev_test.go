@@ -363,7 +363,7 @@ func TestContainersGetSIGTERMBeforeSIGKILL(t *testing.T) {
 	}
 	for _, n := range []string{"node-1", "node-2"} {
 		if _, err := os.Stat(filepath.Join(c.dir, n, "pods", "p-ended")); err != nil {
-			t.Errorf("the container of %s was not asked: %v", n, err)
+			t.Errorf("the container of %s did not get SIGTERM: %v", n, err)
 		}
 	}
 }
@@ -400,14 +400,14 @@ func TestKillAffectsOnlyOneNode(t *testing.T) {
 	}
 	for _, b := range bystanders {
 		if p, ok := readProcess(b.Process.Pid); !ok {
-			t.Errorf("a bystander was killed: %v", p)
+			t.Errorf("an unrelated process was killed: %v", p)
 		}
 		if err := b.Process.Kill(); err != nil {
 			t.Error(err)
 		}
 		_ = b.Wait()
 	}
-	eventually(t, "dev says so", func() bool {
+	eventually(t, "dev reports the exit", func() bool {
 		return strings.Contains(c.stderr.String(), "node-1 exited (signal: killed) and will not be restarted")
 	})
 	if n, err := Kill(t.Context(), c.dir, "node-1"); n != 0 || err != nil {
@@ -462,10 +462,10 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 		t.Errorf("Run = %v", err)
 	}
 	if _, err := Cleanup(t.Context(), t.TempDir(), ""); err == nil || !strings.Contains(err.Error(), "nothing was touched") {
-		t.Errorf("Cleanup of some directory: %v", err)
+		t.Errorf("Cleanup of an unrelated directory: %v", err)
 	}
 	if n, err := Cleanup(t.Context(), filepath.Join(t.TempDir(), "none"), ""); n != 0 || err != nil {
-		t.Errorf("Cleanup of nothing = %d, %v", n, err)
+		t.Errorf("Cleanup of a missing directory = %d, %v", n, err)
 	}
 }
 
@@ -492,10 +492,10 @@ func TestRoleIsDerivedFromCommandLine(t *testing.T) {
 	} {
 		p := process{argv: strings.Fields(c.argv)}
 		if got := p.role(one); got != c.want {
-			t.Errorf("%q is %d, want %d", c.argv, got, c.want)
+			t.Errorf("role of %q = %d, want %d", c.argv, got, c.want)
 		}
 		if got := p.role(all); c.want != roleNone && got != c.want {
-			t.Errorf("%q is %d among all, want %d", c.argv, got, c.want)
+			t.Errorf("role of %q in the whole cluster = %d, want %d", c.argv, got, c.want)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 		return len(m.d.children)
 	}
 	if n := restart(0); n != 2 && time.Since(m.agents["node-1"].at) < restartAfter {
-		t.Errorf("%d agents at once, want 2", n)
+		t.Errorf("%d agents immediately after the kill, want 2", n)
 	}
 	if n := restart(restartAfter); n != 3 {
 		t.Errorf("%d agents later, want 3", n)

@@ -30,7 +30,7 @@ func vmFlags(t *testing.T, address uintptr) []string {
 			return strings.Fields(flags)
 		}
 	}
-	t.Fatalf("no mapping has %x", address)
+	t.Fatalf("no memory mapping contains address %x", address)
 	return nil
 }
 
