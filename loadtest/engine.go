@@ -146,9 +146,9 @@ type engine struct {
 	send  func(engineMessage) error
 }
 
-// rows yields the probes, each with a separate pod and spec. It creates them lazily, so that the measured memory includes only
+// probes yields the probes, each with a separate pod and spec. It creates them lazily, so that the measured memory includes only
 // the data that the prober retains.
-func (e *engine) rows(now time.Time) iter.Seq[prober.Target] {
+func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 	j := e.job
 	period := cmp.Or(j.Period, minPeriod)
 	return func(yield func(prober.Target) bool) {
@@ -229,7 +229,7 @@ func (e *engine) run(ctx context.Context) error {
 
 	w := &sampler{rec: rec, start: time.Now(), send: e.send}
 	w.since, w.cpu = w.start, selfCPUTime()
-	for r := range e.rows(w.start) {
+	for r := range e.probes(w.start) {
 		probing.Prober.Set(r)
 	}
 	set := time.Now()
