@@ -13,6 +13,7 @@ linters:
     - godot
     - govet
     - ineffassign
+    - lll
     - modernize
     - nolintlint
     - sloglint
@@ -24,6 +25,8 @@ linters:
     godot:
       scope: declarations
       exclude: ['^ ?goverter:']
+    lll:
+      line-length: 140
     nolintlint:
       require-explanation: true
       require-specific: true
