@@ -157,17 +157,21 @@ linters:
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
-            - "!${base-path}/coordinator/web/*.go"
           deny:
             - pkg: github.com/musterhq/muster/gen
               desc: use the types of internal/spec; proto types are for the API and the store
         k8s:
-          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go", "!${base-path}/cmd/muster/client/print.go", "!${base-path}/cmd/muster/client/custom_columns.go"]
+          files:
+            - "!${base-path}/internal/manifest/*.go"
+            - "!${base-path}/internal/kind/*.go"
+            - "!${base-path}/cmd/muster/client/print.go"
+            - "!${base-path}/cmd/muster/client/jsonpath.go"
+            - "!${base-path}/cmd/muster/client/custom_columns.go"
           deny:
             - pkg: k8s.io
-              desc: only internal/manifest may import Kubernetes types
+              desc: only manifests, kinds and printers may import Kubernetes types
             - pkg: sigs.k8s.io/json
-              desc: only internal/manifest may import Kubernetes types
+              desc: only manifests, kinds and printers may import Kubernetes types
         gossip:
           files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/simnet/*.go"]
           deny:

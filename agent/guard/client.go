@@ -109,7 +109,7 @@ func (e *refusedError) Error() string { return e.text }
 
 // Is matches a syscall.Errno by its message, because the guard is another process and sends errors as text.
 func (e *refusedError) Is(target error) bool {
-	errno, ok := target.(syscall.Errno) //nolint:errorlint // Is must not unwrap its target
+	errno, ok := target.(syscall.Errno)
 	return ok && strings.Contains(e.text, errno.Error())
 }
 

@@ -10,11 +10,11 @@ import (
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
-var dec = &generatedDecoder{}
+var dec = &pbDecoder{}
 
-type generatedDecoder struct{}
+type pbDecoder struct{}
 
-func (c *generatedDecoder) attempt(context *parser, source *v1.ProbeAttempt) spec.Attempt {
+func (c *pbDecoder) attempt(context *parser, source *v1.ProbeAttempt) spec.Attempt {
 	var specAttempt spec.Attempt
 	if source != nil {
 		specAttempt.Start = decodeTime(context, (*source).Time)
@@ -28,7 +28,7 @@ func (c *generatedDecoder) attempt(context *parser, source *v1.ProbeAttempt) spe
 	}
 	return specAttempt
 }
-func (c *generatedDecoder) binding(context *parser, source *v1.Binding) *spec.Binding {
+func (c *pbDecoder) binding(context *parser, source *v1.Binding) *spec.Binding {
 	var pSpecBinding *spec.Binding
 	if source != nil {
 		var specBinding spec.Binding
@@ -42,7 +42,7 @@ func (c *generatedDecoder) binding(context *parser, source *v1.Binding) *spec.Bi
 	}
 	return pSpecBinding
 }
-func (c *generatedDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
+func (c *pbDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
 	var pSpecBlob *spec.Blob
 	if source != nil {
 		var specBlob spec.Blob
@@ -51,7 +51,7 @@ func (c *generatedDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
 	}
 	return pSpecBlob
 }
-func (c *generatedDecoder) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
+func (c *pbDecoder) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
 	var pSpecPodDisruptionBudget *spec.PodDisruptionBudget
 	if source != nil {
 		var specPodDisruptionBudget spec.PodDisruptionBudget
@@ -61,7 +61,7 @@ func (c *generatedDecoder) budget(context *parser, source *v1.PodDisruptionBudge
 	}
 	return pSpecPodDisruptionBudget
 }
-func (c *generatedDecoder) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
+func (c *pbDecoder) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
 	var specPodDisruptionBudgetSpec spec.PodDisruptionBudgetSpec
 	if source != nil {
 		specPodDisruptionBudgetSpec.MinAvailable = decodeIntOrPercent((*source).MinAvailable)
@@ -71,7 +71,7 @@ func (c *generatedDecoder) budgetSpec(context *parser, source *v1.PodDisruptionB
 	}
 	return specPodDisruptionBudgetSpec
 }
-func (c *generatedDecoder) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
+func (c *pbDecoder) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
 	var pSpecBudgetState *spec.BudgetState
 	if source != nil {
 		var specBudgetState spec.BudgetState
@@ -81,7 +81,7 @@ func (c *generatedDecoder) budgetState(context *parser, source *v1.BudgetState) 
 	}
 	return pSpecBudgetState
 }
-func (c *generatedDecoder) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
+func (c *pbDecoder) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
 	if source != nil {
 		var specConfigMap spec.ConfigMap
@@ -93,7 +93,7 @@ func (c *generatedDecoder) configMap(context *parser, source *v1.ConfigMap) *spe
 	}
 	return pSpecConfigMap
 }
-func (c *generatedDecoder) container(context *parser, source *v1.Container) spec.Container {
+func (c *pbDecoder) container(context *parser, source *v1.Container) spec.Container {
 	var specContainer spec.Container
 	if source != nil {
 		specContainer.Name = (*source).Name
@@ -160,7 +160,7 @@ func (c *generatedDecoder) container(context *parser, source *v1.Container) spec
 	}
 	return specContainer
 }
-func (c *generatedDecoder) containerHistory(context *parser, source *v11.ContainerEvidence) *spec.ContainerHistory {
+func (c *pbDecoder) containerHistory(context *parser, source *v11.ContainerEvidence) *spec.ContainerHistory {
 	var pSpecContainerHistory *spec.ContainerHistory
 	if source != nil {
 		var specContainerHistory spec.ContainerHistory
@@ -178,7 +178,7 @@ func (c *generatedDecoder) containerHistory(context *parser, source *v11.Contain
 	}
 	return pSpecContainerHistory
 }
-func (c *generatedDecoder) containerState(context *parser, source *v1.ContainerState) spec.ContainerState {
+func (c *pbDecoder) containerState(context *parser, source *v1.ContainerState) spec.ContainerState {
 	var specContainerState spec.ContainerState
 	if source != nil {
 		specContainerState.Waiting = c.pMusterv1ContainerWaitingToPSpecWaiting((*source).GetWaiting())
@@ -187,7 +187,7 @@ func (c *generatedDecoder) containerState(context *parser, source *v1.ContainerS
 	}
 	return specContainerState
 }
-func (c *generatedDecoder) deployment(context *parser, source *v1.Deployment) *spec.Deployment {
+func (c *pbDecoder) deployment(context *parser, source *v1.Deployment) *spec.Deployment {
 	var pSpecDeployment *spec.Deployment
 	if source != nil {
 		var specDeployment spec.Deployment
@@ -198,7 +198,7 @@ func (c *generatedDecoder) deployment(context *parser, source *v1.Deployment) *s
 	}
 	return pSpecDeployment
 }
-func (c *generatedDecoder) deploymentRevision(context *parser, source *v1.DeploymentRevision) *spec.DeploymentRevision {
+func (c *pbDecoder) deploymentRevision(context *parser, source *v1.DeploymentRevision) *spec.DeploymentRevision {
 	var pSpecDeploymentRevision *spec.DeploymentRevision
 	if source != nil {
 		var specDeploymentRevision spec.DeploymentRevision
@@ -212,7 +212,7 @@ func (c *generatedDecoder) deploymentRevision(context *parser, source *v1.Deploy
 	}
 	return pSpecDeploymentRevision
 }
-func (c *generatedDecoder) deploymentSpec(context *parser, source *v1.DeploymentSpec) spec.DeploymentSpec {
+func (c *pbDecoder) deploymentSpec(context *parser, source *v1.DeploymentSpec) spec.DeploymentSpec {
 	specDeploymentSpec := unsetDeploymentSpec()
 	if source != nil {
 		if (*source).Replicas != nil {
@@ -228,7 +228,7 @@ func (c *generatedDecoder) deploymentSpec(context *parser, source *v1.Deployment
 	}
 	return specDeploymentSpec
 }
-func (c *generatedDecoder) deploymentStatus(context *parser, source *v1.DeploymentStatus) spec.DeploymentStatus {
+func (c *pbDecoder) deploymentStatus(context *parser, source *v1.DeploymentStatus) spec.DeploymentStatus {
 	var specDeploymentStatus spec.DeploymentStatus
 	if source != nil {
 		specDeploymentStatus.ObservedGeneration = (*source).ObservedGeneration
@@ -247,7 +247,7 @@ func (c *generatedDecoder) deploymentStatus(context *parser, source *v1.Deployme
 	}
 	return specDeploymentStatus
 }
-func (c *generatedDecoder) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
+func (c *pbDecoder) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	var pSpecEmptyDir *spec.EmptyDir
 	if source != nil {
 		var specEmptyDir spec.EmptyDir
@@ -257,7 +257,7 @@ func (c *generatedDecoder) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	}
 	return pSpecEmptyDir
 }
-func (c *generatedDecoder) endpointList(source []*v1.Endpoint) []spec.Endpoint {
+func (c *pbDecoder) endpointList(source []*v1.Endpoint) []spec.Endpoint {
 	var specEndpointList []spec.Endpoint
 	if source != nil {
 		specEndpointList = make([]spec.Endpoint, len(source))
@@ -267,7 +267,7 @@ func (c *generatedDecoder) endpointList(source []*v1.Endpoint) []spec.Endpoint {
 	}
 	return specEndpointList
 }
-func (c *generatedDecoder) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoints {
+func (c *pbDecoder) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoints {
 	var pSpecEndpoints *spec.Endpoints
 	if source != nil {
 		var specEndpoints spec.Endpoints
@@ -277,7 +277,7 @@ func (c *generatedDecoder) endpoints(context *parser, source *v1.Endpoints) *spe
 	}
 	return pSpecEndpoints
 }
-func (c *generatedDecoder) event(context *parser, source *v1.Event) *spec.Event {
+func (c *pbDecoder) event(context *parser, source *v1.Event) *spec.Event {
 	var pSpecEvent *spec.Event
 	if source != nil {
 		var specEvent spec.Event
@@ -295,7 +295,7 @@ func (c *generatedDecoder) event(context *parser, source *v1.Event) *spec.Event 
 	}
 	return pSpecEvent
 }
-func (c *generatedDecoder) failover(context *parser, source *v1.Failover) *spec.Failover {
+func (c *pbDecoder) failover(context *parser, source *v1.Failover) *spec.Failover {
 	var pSpecFailover *spec.Failover
 	if source != nil {
 		var specFailover spec.Failover
@@ -313,7 +313,7 @@ func (c *generatedDecoder) failover(context *parser, source *v1.Failover) *spec.
 	}
 	return pSpecFailover
 }
-func (c *generatedDecoder) handler(source *v1.Probe) spec.Handler {
+func (c *pbDecoder) handler(source *v1.Probe) spec.Handler {
 	var specHandler spec.Handler
 	if source != nil {
 		specHandler.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
@@ -323,7 +323,7 @@ func (c *generatedDecoder) handler(source *v1.Probe) spec.Handler {
 	}
 	return specHandler
 }
-func (c *generatedDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
+func (c *pbDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
 	var pSpecHook *spec.Hook
 	if source != nil {
 		var specHook spec.Hook
@@ -334,7 +334,7 @@ func (c *generatedDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
 	}
 	return pSpecHook
 }
-func (c *generatedDecoder) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
+func (c *pbDecoder) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
 	var pSpecLeadership *spec.Leadership
 	if source != nil {
 		var specLeadership spec.Leadership
@@ -343,7 +343,7 @@ func (c *generatedDecoder) leadership(context *parser, source *v1.Leadership) *s
 	}
 	return pSpecLeadership
 }
-func (c *generatedDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
+func (c *pbDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
 	if source != nil {
 		specMeta.Namespace = (*source).Namespace
@@ -360,7 +360,7 @@ func (c *generatedDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Met
 	}
 	return specMeta
 }
-func (c *generatedDecoder) node(context *parser, source *v1.Node) *spec.Node {
+func (c *pbDecoder) node(context *parser, source *v1.Node) *spec.Node {
 	var pSpecNode *spec.Node
 	if source != nil {
 		var specNode spec.Node
@@ -376,7 +376,7 @@ func (c *generatedDecoder) node(context *parser, source *v1.Node) *spec.Node {
 	}
 	return pSpecNode
 }
-func (c *generatedDecoder) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInfo {
+func (c *pbDecoder) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInfo {
 	var pSpecNodeInfo *spec.NodeInfo
 	if source != nil {
 		var specNodeInfo spec.NodeInfo
@@ -414,7 +414,7 @@ func (c *generatedDecoder) nodeInfo(context *parser, source *v1.NodeFacts) *spec
 	}
 	return pSpecNodeInfo
 }
-func (c *generatedDecoder) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLease {
+func (c *pbDecoder) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLease {
 	var pSpecNodeLease *spec.NodeLease
 	if source != nil {
 		var specNodeLease spec.NodeLease
@@ -433,7 +433,7 @@ func (c *generatedDecoder) nodeLease(context *parser, source *v1.NodeLease) *spe
 	}
 	return pSpecNodeLease
 }
-func (c *generatedDecoder) nodeStatus(context *parser, source *v1.NodeStatus) *spec.NodeStatus {
+func (c *pbDecoder) nodeStatus(context *parser, source *v1.NodeStatus) *spec.NodeStatus {
 	var pSpecNodeStatus *spec.NodeStatus
 	if source != nil {
 		var specNodeStatus spec.NodeStatus
@@ -447,7 +447,7 @@ func (c *generatedDecoder) nodeStatus(context *parser, source *v1.NodeStatus) *s
 	}
 	return pSpecNodeStatus
 }
-func (c *generatedDecoder) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm {
+func (c *pbDecoder) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm {
 	var specNodeTerm spec.NodeTerm
 	if source != nil {
 		if (*source).MatchExpressions != nil {
@@ -465,7 +465,7 @@ func (c *generatedDecoder) nodeTerm(context *parser, source *v1.NodeTerm) spec.N
 	}
 	return specNodeTerm
 }
-func (c *generatedDecoder) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context *parser) spec.Affinity {
+func (c *pbDecoder) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context *parser) spec.Affinity {
 	var specAffinity spec.Affinity
 	if source != nil {
 		specAffinity.Node = c.pMusterv1NodeAffinityToSpecNodeAffinity((*source).Node, context)
@@ -474,7 +474,7 @@ func (c *generatedDecoder) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, 
 	}
 	return specAffinity
 }
-func (c *generatedDecoder) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
+func (c *pbDecoder) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
 	var specCondition spec.Condition
 	if source != nil {
 		specCondition.Type = (*source).Type
@@ -485,7 +485,7 @@ func (c *generatedDecoder) pMusterv1ConditionToSpecCondition(source *v1.Conditio
 	}
 	return specCondition
 }
-func (c *generatedDecoder) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) spec.Port {
+func (c *pbDecoder) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) spec.Port {
 	var specPort spec.Port
 	if source != nil {
 		specPort.Name = (*source).Name
@@ -495,7 +495,7 @@ func (c *generatedDecoder) pMusterv1ContainerPortToSpecPort(source *v1.Container
 	}
 	return specPort
 }
-func (c *generatedDecoder) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerRunning, context *parser) *spec.Running {
+func (c *pbDecoder) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerRunning, context *parser) *spec.Running {
 	var pSpecRunning *spec.Running
 	if source != nil {
 		var specRunning spec.Running
@@ -504,7 +504,7 @@ func (c *generatedDecoder) pMusterv1ContainerRunningToPSpecRunning(source *v1.Co
 	}
 	return pSpecRunning
 }
-func (c *generatedDecoder) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity) spec.ContainerSecurity {
+func (c *pbDecoder) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity) spec.ContainerSecurity {
 	var specContainerSecurity spec.ContainerSecurity
 	if source != nil {
 		specContainerSecurity.RunAsUser = (*source).RunAsUser
@@ -518,7 +518,7 @@ func (c *generatedDecoder) pMusterv1ContainerSecurityToSpecContainerSecurity(sou
 	}
 	return specContainerSecurity
 }
-func (c *generatedDecoder) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.ContainerStatus, context *parser) spec.ContainerStatus {
+func (c *pbDecoder) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.ContainerStatus, context *parser) spec.ContainerStatus {
 	var specContainerStatus spec.ContainerStatus
 	if source != nil {
 		specContainerStatus.Name = (*source).Name
@@ -533,7 +533,7 @@ func (c *generatedDecoder) pMusterv1ContainerStatusToSpecContainerStatus(source 
 	}
 	return specContainerStatus
 }
-func (c *generatedDecoder) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.ContainerTerminated, context *parser) *spec.Terminated {
+func (c *pbDecoder) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.ContainerTerminated, context *parser) *spec.Terminated {
 	var pSpecTerminated *spec.Terminated
 	if source != nil {
 		var specTerminated spec.Terminated
@@ -548,7 +548,7 @@ func (c *generatedDecoder) pMusterv1ContainerTerminatedToPSpecTerminated(source 
 	}
 	return pSpecTerminated
 }
-func (c *generatedDecoder) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.ContainerTerminated, context *parser) spec.Terminated {
+func (c *pbDecoder) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.ContainerTerminated, context *parser) spec.Terminated {
 	var specTerminated spec.Terminated
 	if source != nil {
 		specTerminated.ExitCode = (*source).ExitCode
@@ -561,7 +561,7 @@ func (c *generatedDecoder) pMusterv1ContainerTerminatedToSpecTerminated(source *
 	}
 	return specTerminated
 }
-func (c *generatedDecoder) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerWaiting) *spec.Waiting {
+func (c *pbDecoder) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerWaiting) *spec.Waiting {
 	var pSpecWaiting *spec.Waiting
 	if source != nil {
 		var specWaiting spec.Waiting
@@ -571,7 +571,7 @@ func (c *generatedDecoder) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.Co
 	}
 	return pSpecWaiting
 }
-func (c *generatedDecoder) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.DeploymentStrategy, context *parser) spec.Strategy {
+func (c *pbDecoder) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.DeploymentStrategy, context *parser) spec.Strategy {
 	var specStrategy spec.Strategy
 	if source != nil {
 		specStrategy.Type = decodeStrategyType(context, (*source).Type)
@@ -580,7 +580,7 @@ func (c *generatedDecoder) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.
 	}
 	return specStrategy
 }
-func (c *generatedDecoder) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
+func (c *pbDecoder) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
 	var pSpecDNSConfig *spec.DNSConfig
 	if source != nil {
 		var specDNSConfig spec.DNSConfig
@@ -596,7 +596,7 @@ func (c *generatedDecoder) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConf
 	}
 	return pSpecDNSConfig
 }
-func (c *generatedDecoder) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.DNSOption {
+func (c *pbDecoder) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.DNSOption {
 	var specDNSOption spec.DNSOption
 	if source != nil {
 		specDNSOption.Name = (*source).Name
@@ -604,7 +604,7 @@ func (c *generatedDecoder) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOptio
 	}
 	return specDNSOption
 }
-func (c *generatedDecoder) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort) spec.EndpointPort {
+func (c *pbDecoder) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort) spec.EndpointPort {
 	var specEndpointPort spec.EndpointPort
 	if source != nil {
 		specEndpointPort.Name = (*source).Name
@@ -613,7 +613,7 @@ func (c *generatedDecoder) pMusterv1EndpointPortToSpecEndpointPort(source *v1.En
 	}
 	return specEndpointPort
 }
-func (c *generatedDecoder) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.Endpoint {
+func (c *pbDecoder) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.Endpoint {
 	var specEndpoint spec.Endpoint
 	if source != nil {
 		specEndpoint.IP = (*source).Ip
@@ -631,7 +631,7 @@ func (c *generatedDecoder) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) 
 	}
 	return specEndpoint
 }
-func (c *generatedDecoder) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFrom {
+func (c *pbDecoder) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFrom {
 	var specEnvFrom spec.EnvFrom
 	if source != nil {
 		specEnvFrom.Prefix = (*source).Prefix
@@ -641,7 +641,7 @@ func (c *generatedDecoder) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spe
 	}
 	return specEnvFrom
 }
-func (c *generatedDecoder) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
+func (c *pbDecoder) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
 	var specEnvVar spec.EnvVar
 	if source != nil {
 		specEnvVar.Name = (*source).Name
@@ -652,7 +652,7 @@ func (c *generatedDecoder) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.E
 	}
 	return specEnvVar
 }
-func (c *generatedDecoder) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *spec.ExecAction {
+func (c *pbDecoder) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *spec.ExecAction {
 	var pSpecExecAction *spec.ExecAction
 	if source != nil {
 		var specExecAction spec.ExecAction
@@ -661,7 +661,7 @@ func (c *generatedDecoder) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecA
 	}
 	return pSpecExecAction
 }
-func (c *generatedDecoder) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.FileItem {
+func (c *pbDecoder) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.FileItem {
 	var specFileItem spec.FileItem
 	if source != nil {
 		specFileItem.Key = (*source).Key
@@ -672,7 +672,7 @@ func (c *generatedDecoder) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) 
 	}
 	return specFileItem
 }
-func (c *generatedDecoder) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) spec.FileSource {
+func (c *pbDecoder) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) spec.FileSource {
 	var specFileSource spec.FileSource
 	if source != nil {
 		specFileSource.Kind = (*source).Kind
@@ -687,7 +687,7 @@ func (c *generatedDecoder) pMusterv1FileSourceToSpecFileSource(source *v1.FileSo
 	}
 	return specFileSource
 }
-func (c *generatedDecoder) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *spec.Files {
+func (c *pbDecoder) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *spec.Files {
 	var pSpecFiles *spec.Files
 	if source != nil {
 		var specFiles spec.Files
@@ -703,7 +703,7 @@ func (c *generatedDecoder) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolu
 	}
 	return pSpecFiles
 }
-func (c *generatedDecoder) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *spec.GRPCAction {
+func (c *pbDecoder) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *spec.GRPCAction {
 	var pSpecGRPCAction *spec.GRPCAction
 	if source != nil {
 		var specGRPCAction spec.GRPCAction
@@ -714,7 +714,7 @@ func (c *generatedDecoder) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcA
 	}
 	return pSpecGRPCAction
 }
-func (c *generatedDecoder) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
+func (c *pbDecoder) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
 	if source != nil {
 		var specHTTPAction spec.HTTPAction
@@ -733,7 +733,7 @@ func (c *generatedDecoder) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.Ht
 	}
 	return pSpecHTTPAction
 }
-func (c *generatedDecoder) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.Header {
+func (c *pbDecoder) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.Header {
 	var specHeader spec.Header
 	if source != nil {
 		specHeader.Name = (*source).Name
@@ -741,7 +741,7 @@ func (c *generatedDecoder) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader
 	}
 	return specHeader
 }
-func (c *generatedDecoder) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) *spec.KeyRef {
+func (c *pbDecoder) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
 	if source != nil {
 		var specKeyRef spec.KeyRef
@@ -753,7 +753,7 @@ func (c *generatedDecoder) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyRefe
 	}
 	return pSpecKeyRef
 }
-func (c *generatedDecoder) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.LabelExpression, context *parser) spec.SelectorExpression {
+func (c *pbDecoder) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.LabelExpression, context *parser) spec.SelectorExpression {
 	var specSelectorExpression spec.SelectorExpression
 	if source != nil {
 		specSelectorExpression.Key = (*source).Key
@@ -762,7 +762,7 @@ func (c *generatedDecoder) pMusterv1LabelExpressionToSpecSelectorExpression(sour
 	}
 	return specSelectorExpression
 }
-func (c *generatedDecoder) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffinity, context *parser) spec.NodeAffinity {
+func (c *pbDecoder) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffinity, context *parser) spec.NodeAffinity {
 	var specNodeAffinity spec.NodeAffinity
 	if source != nil {
 		specNodeAffinity.Required = c.pMusterv1NodeSelectorToPSpecNodeSelector((*source).Required, context)
@@ -775,7 +775,7 @@ func (c *generatedDecoder) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.No
 	}
 	return specNodeAffinity
 }
-func (c *generatedDecoder) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.NodeImage {
+func (c *pbDecoder) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.NodeImage {
 	var specNodeImage spec.NodeImage
 	if source != nil {
 		specNodeImage.Names = (*source).Names
@@ -783,7 +783,7 @@ func (c *generatedDecoder) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImag
 	}
 	return specNodeImage
 }
-func (c *generatedDecoder) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.NodeRequirement, context *parser) spec.NodeRequirement {
+func (c *pbDecoder) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.NodeRequirement, context *parser) spec.NodeRequirement {
 	var specNodeRequirement spec.NodeRequirement
 	if source != nil {
 		specNodeRequirement.Key = (*source).Key
@@ -792,7 +792,7 @@ func (c *generatedDecoder) pMusterv1NodeRequirementToSpecNodeRequirement(source 
 	}
 	return specNodeRequirement
 }
-func (c *generatedDecoder) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelector, context *parser) *spec.NodeSelector {
+func (c *pbDecoder) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelector, context *parser) *spec.NodeSelector {
 	var pSpecNodeSelector *spec.NodeSelector
 	if source != nil {
 		var specNodeSelector spec.NodeSelector
@@ -806,7 +806,7 @@ func (c *generatedDecoder) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.N
 	}
 	return pSpecNodeSelector
 }
-func (c *generatedDecoder) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
+func (c *pbDecoder) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
 	if source != nil {
 		specObjectRef.Kind = (*source).Kind
@@ -817,7 +817,7 @@ func (c *generatedDecoder) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.Ob
 	}
 	return specObjectRef
 }
-func (c *generatedDecoder) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerReference) *spec.OwnerRef {
+func (c *pbDecoder) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerReference) *spec.OwnerRef {
 	var pSpecOwnerRef *spec.OwnerRef
 	if source != nil {
 		var specOwnerRef spec.OwnerRef
@@ -828,7 +828,7 @@ func (c *generatedDecoder) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.Own
 	}
 	return pSpecOwnerRef
 }
-func (c *generatedDecoder) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity, context *parser) spec.PodAffinity {
+func (c *pbDecoder) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
 	if source != nil {
 		if (*source).Required != nil {
@@ -846,7 +846,7 @@ func (c *generatedDecoder) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodA
 	}
 	return specPodAffinity
 }
-func (c *generatedDecoder) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity) spec.PodSecurity {
+func (c *pbDecoder) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity) spec.PodSecurity {
 	var specPodSecurity spec.PodSecurity
 	if source != nil {
 		specPodSecurity.RunAsUser = (*source).RunAsUser
@@ -858,7 +858,7 @@ func (c *generatedDecoder) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodS
 	}
 	return specPodSecurity
 }
-func (c *generatedDecoder) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, context *parser) spec.PodStatus {
+func (c *pbDecoder) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, context *parser) spec.PodStatus {
 	var specPodStatus spec.PodStatus
 	if source != nil {
 		specPodStatus.Phase = decodePhase(context, (*source).Phase)
@@ -889,7 +889,7 @@ func (c *generatedDecoder) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatu
 	}
 	return specPodStatus
 }
-func (c *generatedDecoder) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
+func (c *pbDecoder) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
 	var specPreferredNodeTerm spec.PreferredNodeTerm
 	if source != nil {
 		specPreferredNodeTerm.Weight = (*source).Weight
@@ -897,7 +897,7 @@ func (c *generatedDecoder) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(sou
 	}
 	return specPreferredNodeTerm
 }
-func (c *generatedDecoder) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
+func (c *pbDecoder) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
 	var specResourceList spec.ResourceList
 	if source != nil {
 		specResourceList.MilliCPU = (*source).MilliCpu
@@ -905,7 +905,7 @@ func (c *generatedDecoder) pMusterv1ResourceListToSpecResourceList(source *v1.Re
 	}
 	return specResourceList
 }
-func (c *generatedDecoder) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference) *spec.ResourceRef {
+func (c *pbDecoder) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference) *spec.ResourceRef {
 	var pSpecResourceRef *spec.ResourceRef
 	if source != nil {
 		var specResourceRef spec.ResourceRef
@@ -916,7 +916,7 @@ func (c *generatedDecoder) pMusterv1ResourceReferenceToPSpecResourceRef(source *
 	}
 	return pSpecResourceRef
 }
-func (c *generatedDecoder) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule) spec.RestartRule {
+func (c *pbDecoder) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule) spec.RestartRule {
 	var specRestartRule spec.RestartRule
 	if source != nil {
 		specRestartRule.Action = (*source).Action
@@ -925,7 +925,7 @@ func (c *generatedDecoder) pMusterv1RestartRuleToSpecRestartRule(source *v1.Rest
 	}
 	return specRestartRule
 }
-func (c *generatedDecoder) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
+func (c *pbDecoder) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
 	if source != nil {
 		var specSleepAction spec.SleepAction
@@ -934,7 +934,7 @@ func (c *generatedDecoder) pMusterv1SleepActionToPSpecSleepAction(source *v1.Sle
 	}
 	return pSpecSleepAction
 }
-func (c *generatedDecoder) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
+func (c *pbDecoder) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
 	var specTaint spec.Taint
 	if source != nil {
 		specTaint.Key = (*source).Key
@@ -943,7 +943,7 @@ func (c *generatedDecoder) pMusterv1TaintToSpecTaint(source *v1.Taint, context *
 	}
 	return specTaint
 }
-func (c *generatedDecoder) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
+func (c *pbDecoder) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
 	var pSpecTCPAction *spec.TCPAction
 	if source != nil {
 		var specTCPAction spec.TCPAction
@@ -953,7 +953,7 @@ func (c *generatedDecoder) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.T
 	}
 	return pSpecTCPAction
 }
-func (c *generatedDecoder) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
+func (c *pbDecoder) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
 	var specMount spec.Mount
 	if source != nil {
 		specMount.Volume = (*source).Volume
@@ -963,7 +963,7 @@ func (c *generatedDecoder) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMoun
 	}
 	return specMount
 }
-func (c *generatedDecoder) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
+func (c *pbDecoder) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
 	var specVolume spec.Volume
 	if source != nil {
 		specVolume.Name = (*source).Name
@@ -974,7 +974,7 @@ func (c *generatedDecoder) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.V
 	}
 	return specVolume
 }
-func (c *generatedDecoder) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
+func (c *pbDecoder) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
 	var specWeightedPodTerm spec.WeightedPodTerm
 	if source != nil {
 		specWeightedPodTerm.Weight = (*source).Weight
@@ -982,7 +982,7 @@ func (c *generatedDecoder) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source 
 	}
 	return specWeightedPodTerm
 }
-func (c *generatedDecoder) pod(context *parser, source *v1.Pod) *spec.Pod {
+func (c *pbDecoder) pod(context *parser, source *v1.Pod) *spec.Pod {
 	var pSpecPod *spec.Pod
 	if source != nil {
 		var specPod spec.Pod
@@ -992,7 +992,7 @@ func (c *generatedDecoder) pod(context *parser, source *v1.Pod) *spec.Pod {
 	}
 	return pSpecPod
 }
-func (c *generatedDecoder) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
+func (c *pbDecoder) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 	specPodSpec := unsetPodSpec()
 	if source != nil {
 		if (*source).InitContainers != nil {
@@ -1044,7 +1044,7 @@ func (c *generatedDecoder) podSpec(context *parser, source *v1.PodSpec) spec.Pod
 	}
 	return specPodSpec
 }
-func (c *generatedDecoder) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
+func (c *pbDecoder) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
 	var specPodTerm spec.PodTerm
 	if source != nil {
 		specPodTerm.Selector = decodeOptionalSelector(context, (*source).LabelSelector)
@@ -1054,7 +1054,7 @@ func (c *generatedDecoder) podTerm(context *parser, source *v1.PodTerm) spec.Pod
 	}
 	return specPodTerm
 }
-func (c *generatedDecoder) portRef(source *v1.PortReference) spec.PortRef {
+func (c *pbDecoder) portRef(source *v1.PortReference) spec.PortRef {
 	var specPortRef spec.PortRef
 	if source != nil {
 		specPortRef.Number = (*source).GetNumber()
@@ -1062,7 +1062,7 @@ func (c *generatedDecoder) portRef(source *v1.PortReference) spec.PortRef {
 	}
 	return specPortRef
 }
-func (c *generatedDecoder) probe(context *parser, source *v1.Probe) *spec.Probe {
+func (c *pbDecoder) probe(context *parser, source *v1.Probe) *spec.Probe {
 	var pSpecProbe *spec.Probe
 	if source != nil {
 		var specProbe spec.Probe
@@ -1077,7 +1077,7 @@ func (c *generatedDecoder) probe(context *parser, source *v1.Probe) *spec.Probe 
 	}
 	return pSpecProbe
 }
-func (c *generatedDecoder) probeChange(context *parser, source *v11.ProbeChange) spec.ProbeState {
+func (c *pbDecoder) probeChange(context *parser, source *v11.ProbeChange) spec.ProbeState {
 	var specProbeState spec.ProbeState
 	if source != nil {
 		specProbeState.Verdict = decodeResult(context, (*source).Verdict)
@@ -1088,7 +1088,7 @@ func (c *generatedDecoder) probeChange(context *parser, source *v11.ProbeChange)
 	}
 	return specProbeState
 }
-func (c *generatedDecoder) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
+func (c *pbDecoder) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
 	var pSpecReportedStatus *spec.ReportedStatus
 	if source != nil {
 		var specReportedStatus spec.ReportedStatus
@@ -1100,7 +1100,7 @@ func (c *generatedDecoder) reportedStatus(context *parser, source *v1.HeldStatus
 	}
 	return pSpecReportedStatus
 }
-func (c *generatedDecoder) resources(source *v1.Container) spec.Resources {
+func (c *pbDecoder) resources(source *v1.Container) spec.Resources {
 	var specResources spec.Resources
 	if source != nil {
 		specResources.Requests = c.pMusterv1ResourceListToSpecResourceList((*source).Requests)
@@ -1109,7 +1109,7 @@ func (c *generatedDecoder) resources(source *v1.Container) spec.Resources {
 	}
 	return specResources
 }
-func (c *generatedDecoder) secret(context *parser, source *v1.Secret) *spec.Secret {
+func (c *pbDecoder) secret(context *parser, source *v1.Secret) *spec.Secret {
 	var pSpecSecret *spec.Secret
 	if source != nil {
 		var specSecret spec.Secret
@@ -1121,7 +1121,7 @@ func (c *generatedDecoder) secret(context *parser, source *v1.Secret) *spec.Secr
 	}
 	return pSpecSecret
 }
-func (c *generatedDecoder) selector(context *parser, source *v1.LabelSelector) spec.Selector {
+func (c *pbDecoder) selector(context *parser, source *v1.LabelSelector) spec.Selector {
 	var specSelector spec.Selector
 	if source != nil {
 		specSelector.Labels = (*source).MatchLabels
@@ -1134,7 +1134,7 @@ func (c *generatedDecoder) selector(context *parser, source *v1.LabelSelector) s
 	}
 	return specSelector
 }
-func (c *generatedDecoder) service(context *parser, source *v1.Service) *spec.Service {
+func (c *pbDecoder) service(context *parser, source *v1.Service) *spec.Service {
 	var pSpecService *spec.Service
 	if source != nil {
 		var specService spec.Service
@@ -1144,7 +1144,7 @@ func (c *generatedDecoder) service(context *parser, source *v1.Service) *spec.Se
 	}
 	return pSpecService
 }
-func (c *generatedDecoder) servicePort(source *v1.ServicePort) spec.ServicePort {
+func (c *pbDecoder) servicePort(source *v1.ServicePort) spec.ServicePort {
 	var specServicePort spec.ServicePort
 	if source != nil {
 		specServicePort.Name = (*source).Name
@@ -1155,7 +1155,7 @@ func (c *generatedDecoder) servicePort(source *v1.ServicePort) spec.ServicePort 
 	}
 	return specServicePort
 }
-func (c *generatedDecoder) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
+func (c *pbDecoder) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
 	var specServiceSpec spec.ServiceSpec
 	if source != nil {
 		specServiceSpec.Selector = (*source).Selector
@@ -1176,7 +1176,7 @@ func (c *generatedDecoder) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec 
 	}
 	return specServiceSpec
 }
-func (c *generatedDecoder) spreadConstraint(context *parser, source *v1.TopologySpreadConstraint) spec.SpreadConstraint {
+func (c *pbDecoder) spreadConstraint(context *parser, source *v1.TopologySpreadConstraint) spec.SpreadConstraint {
 	var specSpreadConstraint spec.SpreadConstraint
 	if source != nil {
 		specSpreadConstraint.MaxSkew = (*source).MaxSkew
@@ -1190,7 +1190,7 @@ func (c *generatedDecoder) spreadConstraint(context *parser, source *v1.Topology
 	}
 	return specSpreadConstraint
 }
-func (c *generatedDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
+func (c *pbDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
 	var pSpecStop *spec.Stop
 	if source != nil {
 		var specStop spec.Stop
@@ -1200,7 +1200,7 @@ func (c *generatedDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
 	}
 	return pSpecStop
 }
-func (c *generatedDecoder) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
+func (c *pbDecoder) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
 	if source != nil {
 		specPodTemplate.Labels = (*source).Labels
@@ -1209,7 +1209,7 @@ func (c *generatedDecoder) template(context *parser, source *v1.PodTemplate) spe
 	}
 	return specPodTemplate
 }
-func (c *generatedDecoder) terminationRecord(context *parser, source *v11.InstanceEnd) spec.TerminationRecord {
+func (c *pbDecoder) terminationRecord(context *parser, source *v11.InstanceEnd) spec.TerminationRecord {
 	var specTerminationRecord spec.TerminationRecord
 	if source != nil {
 		specTerminationRecord.Terminated = c.pMusterv1ContainerTerminatedToSpecTerminated((*source).Terminated, context)
@@ -1231,7 +1231,7 @@ func (c *generatedDecoder) terminationRecord(context *parser, source *v11.Instan
 	}
 	return specTerminationRecord
 }
-func (c *generatedDecoder) toleration(context *parser, source *v1.Toleration) spec.Toleration {
+func (c *pbDecoder) toleration(context *parser, source *v1.Toleration) spec.Toleration {
 	var specToleration spec.Toleration
 	if source != nil {
 		specToleration.Key = (*source).Key
@@ -1243,11 +1243,11 @@ func (c *generatedDecoder) toleration(context *parser, source *v1.Toleration) sp
 	return specToleration
 }
 
-var enc = &generatedEncoder{}
+var enc = &pbEncoder{}
 
-type generatedEncoder struct{}
+type pbEncoder struct{}
 
-func (c *generatedEncoder) affinity(source *spec.Affinity) *v1.Affinity {
+func (c *pbEncoder) affinity(source *spec.Affinity) *v1.Affinity {
 	var pMusterv1Affinity *v1.Affinity
 	if source != nil {
 		var musterv1Affinity v1.Affinity
@@ -1258,7 +1258,7 @@ func (c *generatedEncoder) affinity(source *spec.Affinity) *v1.Affinity {
 	}
 	return pMusterv1Affinity
 }
-func (c *generatedEncoder) binding(source *spec.Binding) *v1.Binding {
+func (c *pbEncoder) binding(source *spec.Binding) *v1.Binding {
 	var pMusterv1Binding *v1.Binding
 	if source != nil {
 		var musterv1Binding v1.Binding
@@ -1272,7 +1272,7 @@ func (c *generatedEncoder) binding(source *spec.Binding) *v1.Binding {
 	}
 	return pMusterv1Binding
 }
-func (c *generatedEncoder) blob(source *spec.Blob) *v1.Blob {
+func (c *pbEncoder) blob(source *spec.Blob) *v1.Blob {
 	var pMusterv1Blob *v1.Blob
 	if source != nil {
 		var musterv1Blob v1.Blob
@@ -1281,7 +1281,7 @@ func (c *generatedEncoder) blob(source *spec.Blob) *v1.Blob {
 	}
 	return pMusterv1Blob
 }
-func (c *generatedEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
+func (c *pbEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
 	var pMusterv1PodDisruptionBudget *v1.PodDisruptionBudget
 	if source != nil {
 		var musterv1PodDisruptionBudget v1.PodDisruptionBudget
@@ -1291,7 +1291,7 @@ func (c *generatedEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisru
 	}
 	return pMusterv1PodDisruptionBudget
 }
-func (c *generatedEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisruptionBudgetSpec {
+func (c *pbEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisruptionBudgetSpec {
 	var musterv1PodDisruptionBudgetSpec v1.PodDisruptionBudgetSpec
 	musterv1PodDisruptionBudgetSpec.MinAvailable = encodeIntOrPercent(source.MinAvailable)
 	musterv1PodDisruptionBudgetSpec.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
@@ -1299,7 +1299,7 @@ func (c *generatedEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.P
 	musterv1PodDisruptionBudgetSpec.UnhealthyPodEvictionPolicy = encodeUnhealthyPolicy(source.UnhealthyPodPolicy)
 	return &musterv1PodDisruptionBudgetSpec
 }
-func (c *generatedEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState {
+func (c *pbEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState {
 	var pMusterv1BudgetState *v1.BudgetState
 	if source != nil {
 		var musterv1BudgetState v1.BudgetState
@@ -1309,7 +1309,7 @@ func (c *generatedEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState
 	}
 	return pMusterv1BudgetState
 }
-func (c *generatedEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
+func (c *pbEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
 	var pMusterv1PodDisruptionBudgetStatus *v1.PodDisruptionBudgetStatus
 	if source != nil {
 		var musterv1PodDisruptionBudgetStatus v1.PodDisruptionBudgetStatus
@@ -1321,7 +1321,7 @@ func (c *generatedEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) 
 	}
 	return pMusterv1PodDisruptionBudgetStatus
 }
-func (c *generatedEncoder) configMap(source *spec.ConfigMap) *v1.ConfigMap {
+func (c *pbEncoder) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	var pMusterv1ConfigMap *v1.ConfigMap
 	if source != nil {
 		var musterv1ConfigMap v1.ConfigMap
@@ -1333,7 +1333,7 @@ func (c *generatedEncoder) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	}
 	return pMusterv1ConfigMap
 }
-func (c *generatedEncoder) container(source spec.Container) *v1.Container {
+func (c *pbEncoder) container(source spec.Container) *v1.Container {
 	var musterv1Container v1.Container
 	musterv1Container.Name = source.Name
 	musterv1Container.Image = source.Image
@@ -1384,7 +1384,7 @@ func (c *generatedEncoder) container(source spec.Container) *v1.Container {
 	musterv1Container.EphemeralStorageLimitBytes = source.Resources.EphemeralStorageLimit
 	return &musterv1Container
 }
-func (c *generatedEncoder) containerHistory(source *spec.ContainerHistory) *v11.ContainerEvidence {
+func (c *pbEncoder) containerHistory(source *spec.ContainerHistory) *v11.ContainerEvidence {
 	var pAgentv1ContainerEvidence *v11.ContainerEvidence
 	if source != nil {
 		var agentv1ContainerEvidence v11.ContainerEvidence
@@ -1408,7 +1408,7 @@ func (c *generatedEncoder) containerHistory(source *spec.ContainerHistory) *v11.
 	}
 	return pAgentv1ContainerEvidence
 }
-func (c *generatedEncoder) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
+func (c *pbEncoder) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
 	var pMusterv1ContainerSecurity *v1.ContainerSecurity
 	if source != nil {
 		var musterv1ContainerSecurity v1.ContainerSecurity
@@ -1424,7 +1424,7 @@ func (c *generatedEncoder) containerSecurity(source *spec.ContainerSecurity) *v1
 	}
 	return pMusterv1ContainerSecurity
 }
-func (c *generatedEncoder) deployment(source *spec.Deployment) *v1.Deployment {
+func (c *pbEncoder) deployment(source *spec.Deployment) *v1.Deployment {
 	var pMusterv1Deployment *v1.Deployment
 	if source != nil {
 		var musterv1Deployment v1.Deployment
@@ -1435,7 +1435,7 @@ func (c *generatedEncoder) deployment(source *spec.Deployment) *v1.Deployment {
 	}
 	return pMusterv1Deployment
 }
-func (c *generatedEncoder) deploymentRevision(source *spec.DeploymentRevision) *v1.DeploymentRevision {
+func (c *pbEncoder) deploymentRevision(source *spec.DeploymentRevision) *v1.DeploymentRevision {
 	var pMusterv1DeploymentRevision *v1.DeploymentRevision
 	if source != nil {
 		var musterv1DeploymentRevision v1.DeploymentRevision
@@ -1449,7 +1449,7 @@ func (c *generatedEncoder) deploymentRevision(source *spec.DeploymentRevision) *
 	}
 	return pMusterv1DeploymentRevision
 }
-func (c *generatedEncoder) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec {
+func (c *pbEncoder) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec {
 	var musterv1DeploymentSpec v1.DeploymentSpec
 	pInt32 := source.Replicas
 	musterv1DeploymentSpec.Replicas = &pInt32
@@ -1462,7 +1462,7 @@ func (c *generatedEncoder) deploymentSpec(source spec.DeploymentSpec) *v1.Deploy
 	musterv1DeploymentSpec.Paused = source.Paused
 	return &musterv1DeploymentSpec
 }
-func (c *generatedEncoder) deploymentStatus(source spec.DeploymentStatus) *v1.DeploymentStatus {
+func (c *pbEncoder) deploymentStatus(source spec.DeploymentStatus) *v1.DeploymentStatus {
 	var musterv1DeploymentStatus v1.DeploymentStatus
 	musterv1DeploymentStatus.ObservedGeneration = source.ObservedGeneration
 	musterv1DeploymentStatus.Replicas = source.Replicas
@@ -1479,7 +1479,7 @@ func (c *generatedEncoder) deploymentStatus(source spec.DeploymentStatus) *v1.De
 	musterv1DeploymentStatus.ProgressTime = encodeTime(source.ProgressTime)
 	return &musterv1DeploymentStatus
 }
-func (c *generatedEncoder) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
+func (c *pbEncoder) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
 	var pMusterv1EmptyDir *v1.EmptyDir
 	if source != nil {
 		var musterv1EmptyDir v1.EmptyDir
@@ -1489,7 +1489,7 @@ func (c *generatedEncoder) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
 	}
 	return pMusterv1EmptyDir
 }
-func (c *generatedEncoder) endpointList(source []spec.Endpoint) []*v1.Endpoint {
+func (c *pbEncoder) endpointList(source []spec.Endpoint) []*v1.Endpoint {
 	var pMusterv1EndpointList []*v1.Endpoint
 	if source != nil {
 		pMusterv1EndpointList = make([]*v1.Endpoint, len(source))
@@ -1499,7 +1499,7 @@ func (c *generatedEncoder) endpointList(source []spec.Endpoint) []*v1.Endpoint {
 	}
 	return pMusterv1EndpointList
 }
-func (c *generatedEncoder) endpoints(source *spec.Endpoints) *v1.Endpoints {
+func (c *pbEncoder) endpoints(source *spec.Endpoints) *v1.Endpoints {
 	var pMusterv1Endpoints *v1.Endpoints
 	if source != nil {
 		var musterv1Endpoints v1.Endpoints
@@ -1509,7 +1509,7 @@ func (c *generatedEncoder) endpoints(source *spec.Endpoints) *v1.Endpoints {
 	}
 	return pMusterv1Endpoints
 }
-func (c *generatedEncoder) event(source *spec.Event) *v1.Event {
+func (c *pbEncoder) event(source *spec.Event) *v1.Event {
 	var pMusterv1Event *v1.Event
 	if source != nil {
 		var musterv1Event v1.Event
@@ -1527,7 +1527,7 @@ func (c *generatedEncoder) event(source *spec.Event) *v1.Event {
 	}
 	return pMusterv1Event
 }
-func (c *generatedEncoder) exec(source *spec.ExecAction) *v1.ExecAction {
+func (c *pbEncoder) exec(source *spec.ExecAction) *v1.ExecAction {
 	var pMusterv1ExecAction *v1.ExecAction
 	if source != nil {
 		var musterv1ExecAction v1.ExecAction
@@ -1536,7 +1536,7 @@ func (c *generatedEncoder) exec(source *spec.ExecAction) *v1.ExecAction {
 	}
 	return pMusterv1ExecAction
 }
-func (c *generatedEncoder) failover(source *spec.Failover) *v1.Failover {
+func (c *pbEncoder) failover(source *spec.Failover) *v1.Failover {
 	var pMusterv1Failover *v1.Failover
 	if source != nil {
 		var musterv1Failover v1.Failover
@@ -1555,7 +1555,7 @@ func (c *generatedEncoder) failover(source *spec.Failover) *v1.Failover {
 	}
 	return pMusterv1Failover
 }
-func (c *generatedEncoder) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases {
+func (c *pbEncoder) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases {
 	var musterv1FailoverPhases v1.FailoverPhases
 	musterv1FailoverPhases.Detect = unsetIfNegative(source.Detect)
 	musterv1FailoverPhases.Confirm = unsetIfNegative(source.Confirm)
@@ -1566,7 +1566,7 @@ func (c *generatedEncoder) failoverPhases(source spec.FailoverPhases) *v1.Failov
 	musterv1FailoverPhases.Ready = unsetIfNegative(source.Ready)
 	return &musterv1FailoverPhases
 }
-func (c *generatedEncoder) grpc(source *spec.GRPCAction) *v1.GrpcAction {
+func (c *pbEncoder) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 	var pMusterv1GrpcAction *v1.GrpcAction
 	if source != nil {
 		var musterv1GrpcAction v1.GrpcAction
@@ -1577,7 +1577,7 @@ func (c *generatedEncoder) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 	}
 	return pMusterv1GrpcAction
 }
-func (c *generatedEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
+func (c *pbEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	var pMusterv1HttpGetAction *v1.HttpGetAction
 	if source != nil {
 		var musterv1HttpGetAction v1.HttpGetAction
@@ -1596,7 +1596,7 @@ func (c *generatedEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	}
 	return pMusterv1HttpGetAction
 }
-func (c *generatedEncoder) leadership(source *spec.Leadership) *v1.Leadership {
+func (c *pbEncoder) leadership(source *spec.Leadership) *v1.Leadership {
 	var pMusterv1Leadership *v1.Leadership
 	if source != nil {
 		var musterv1Leadership v1.Leadership
@@ -1605,7 +1605,7 @@ func (c *generatedEncoder) leadership(source *spec.Leadership) *v1.Leadership {
 	}
 	return pMusterv1Leadership
 }
-func (c *generatedEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
+func (c *pbEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
 	var pMusterv1Lifecycle *v1.Lifecycle
 	if source != nil {
 		var musterv1Lifecycle v1.Lifecycle
@@ -1616,7 +1616,7 @@ func (c *generatedEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
 	}
 	return pMusterv1Lifecycle
 }
-func (c *generatedEncoder) meta(source spec.Meta) *v1.ObjectMeta {
+func (c *pbEncoder) meta(source spec.Meta) *v1.ObjectMeta {
 	var musterv1ObjectMeta v1.ObjectMeta
 	musterv1ObjectMeta.Namespace = source.Namespace
 	musterv1ObjectMeta.Name = source.Name
@@ -1631,7 +1631,7 @@ func (c *generatedEncoder) meta(source spec.Meta) *v1.ObjectMeta {
 	musterv1ObjectMeta.Revision = source.Revision
 	return &musterv1ObjectMeta
 }
-func (c *generatedEncoder) node(source *spec.Node) *v1.Node {
+func (c *pbEncoder) node(source *spec.Node) *v1.Node {
 	var pMusterv1Node *v1.Node
 	if source != nil {
 		var musterv1Node v1.Node
@@ -1642,7 +1642,7 @@ func (c *generatedEncoder) node(source *spec.Node) *v1.Node {
 	}
 	return pMusterv1Node
 }
-func (c *generatedEncoder) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
+func (c *pbEncoder) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
 	var pMusterv1NodeAffinity *v1.NodeAffinity
 	if source != nil {
 		var musterv1NodeAffinity v1.NodeAffinity
@@ -1657,7 +1657,7 @@ func (c *generatedEncoder) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffin
 	}
 	return pMusterv1NodeAffinity
 }
-func (c *generatedEncoder) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
+func (c *pbEncoder) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 	var pMusterv1NodeFacts *v1.NodeFacts
 	if source != nil {
 		var musterv1NodeFacts v1.NodeFacts
@@ -1695,7 +1695,7 @@ func (c *generatedEncoder) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 	}
 	return pMusterv1NodeFacts
 }
-func (c *generatedEncoder) nodeLease(source *spec.NodeLease) *v1.NodeLease {
+func (c *pbEncoder) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	var pMusterv1NodeLease *v1.NodeLease
 	if source != nil {
 		var musterv1NodeLease v1.NodeLease
@@ -1714,7 +1714,7 @@ func (c *generatedEncoder) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	}
 	return pMusterv1NodeLease
 }
-func (c *generatedEncoder) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
+func (c *pbEncoder) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 	var pMusterv1NodeStatus *v1.NodeStatus
 	if source != nil {
 		var musterv1NodeStatus v1.NodeStatus
@@ -1728,7 +1728,7 @@ func (c *generatedEncoder) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 	}
 	return pMusterv1NodeStatus
 }
-func (c *generatedEncoder) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
+func (c *pbEncoder) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
 	var musterv1NodeTerm v1.NodeTerm
 	if source.Labels != nil {
 		musterv1NodeTerm.MatchExpressions = make([]*v1.NodeRequirement, len(source.Labels))
@@ -1744,7 +1744,7 @@ func (c *generatedEncoder) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
 	}
 	return &musterv1NodeTerm
 }
-func (c *generatedEncoder) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
+func (c *pbEncoder) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
 	var pMusterv1DnsConfig *v1.DnsConfig
 	if source != nil {
 		var musterv1DnsConfig v1.DnsConfig
@@ -1760,7 +1760,7 @@ func (c *generatedEncoder) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSCo
 	}
 	return pMusterv1DnsConfig
 }
-func (c *generatedEncoder) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.FilesVolume {
+func (c *pbEncoder) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.FilesVolume {
 	var pMusterv1FilesVolume *v1.FilesVolume
 	if source != nil {
 		var musterv1FilesVolume v1.FilesVolume
@@ -1776,7 +1776,7 @@ func (c *generatedEncoder) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) 
 	}
 	return pMusterv1FilesVolume
 }
-func (c *generatedEncoder) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
+func (c *pbEncoder) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
 	var pMusterv1KeyReference *v1.KeyReference
 	if source != nil {
 		var musterv1KeyReference v1.KeyReference
@@ -1788,7 +1788,7 @@ func (c *generatedEncoder) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRe
 	}
 	return pMusterv1KeyReference
 }
-func (c *generatedEncoder) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v1.NodeSelector {
+func (c *pbEncoder) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v1.NodeSelector {
 	var pMusterv1NodeSelector *v1.NodeSelector
 	if source != nil {
 		var musterv1NodeSelector v1.NodeSelector
@@ -1802,7 +1802,7 @@ func (c *generatedEncoder) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec
 	}
 	return pMusterv1NodeSelector
 }
-func (c *generatedEncoder) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v1.OwnerReference {
+func (c *pbEncoder) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v1.OwnerReference {
 	var pMusterv1OwnerReference *v1.OwnerReference
 	if source != nil {
 		var musterv1OwnerReference v1.OwnerReference
@@ -1813,7 +1813,7 @@ func (c *generatedEncoder) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.O
 	}
 	return pMusterv1OwnerReference
 }
-func (c *generatedEncoder) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v1.ResourceReference {
+func (c *pbEncoder) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v1.ResourceReference {
 	var pMusterv1ResourceReference *v1.ResourceReference
 	if source != nil {
 		var musterv1ResourceReference v1.ResourceReference
@@ -1824,7 +1824,7 @@ func (c *generatedEncoder) pSpecResourceRefToPMusterv1ResourceReference(source *
 	}
 	return pMusterv1ResourceReference
 }
-func (c *generatedEncoder) pod(source *spec.Pod) *v1.Pod {
+func (c *pbEncoder) pod(source *spec.Pod) *v1.Pod {
 	var pMusterv1Pod *v1.Pod
 	if source != nil {
 		var musterv1Pod v1.Pod
@@ -1834,7 +1834,7 @@ func (c *generatedEncoder) pod(source *spec.Pod) *v1.Pod {
 	}
 	return pMusterv1Pod
 }
-func (c *generatedEncoder) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
+func (c *pbEncoder) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
 	var pMusterv1PodAffinity *v1.PodAffinity
 	if source != nil {
 		var musterv1PodAffinity v1.PodAffinity
@@ -1854,7 +1854,7 @@ func (c *generatedEncoder) podAffinity(source *spec.PodAffinity) *v1.PodAffinity
 	}
 	return pMusterv1PodAffinity
 }
-func (c *generatedEncoder) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
+func (c *pbEncoder) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 	var pMusterv1PodSecurity *v1.PodSecurity
 	if source != nil {
 		var musterv1PodSecurity v1.PodSecurity
@@ -1868,7 +1868,7 @@ func (c *generatedEncoder) podSecurity(source *spec.PodSecurity) *v1.PodSecurity
 	}
 	return pMusterv1PodSecurity
 }
-func (c *generatedEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
+func (c *pbEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
 	var musterv1PodSpec v1.PodSpec
 	if source.Containers != nil {
 		musterv1PodSpec.Containers = make([]*v1.Container, len(source.Containers))
@@ -1918,7 +1918,7 @@ func (c *generatedEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.HostnameOverride = source.HostnameOverride
 	return &musterv1PodSpec
 }
-func (c *generatedEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {
+func (c *pbEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {
 	var musterv1PodStatus v1.PodStatus
 	musterv1PodStatus.Phase = encodePhase(source.Phase)
 	musterv1PodStatus.Reason = source.Reason
@@ -1947,7 +1947,7 @@ func (c *generatedEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {
 	}
 	return &musterv1PodStatus
 }
-func (c *generatedEncoder) podTerm(source spec.PodTerm) *v1.PodTerm {
+func (c *pbEncoder) podTerm(source spec.PodTerm) *v1.PodTerm {
 	var musterv1PodTerm v1.PodTerm
 	musterv1PodTerm.LabelSelector = c.selector(source.Selector)
 	musterv1PodTerm.AllNamespaces = source.AllNamespaces
@@ -1955,7 +1955,7 @@ func (c *generatedEncoder) podTerm(source spec.PodTerm) *v1.PodTerm {
 	musterv1PodTerm.TopologyKey = source.TopologyKey
 	return &musterv1PodTerm
 }
-func (c *generatedEncoder) probe(source spec.Probe) *v1.Probe {
+func (c *pbEncoder) probe(source spec.Probe) *v1.Probe {
 	var musterv1Probe v1.Probe
 	musterv1Probe.InitialDelay = durationpb.New(source.InitialDelay)
 	musterv1Probe.Period = durationpb.New(source.Period)
@@ -1965,7 +1965,7 @@ func (c *generatedEncoder) probe(source spec.Probe) *v1.Probe {
 	musterv1Probe.TerminationGrace = encodeOptionalDuration(source.TerminationGrace)
 	return &musterv1Probe
 }
-func (c *generatedEncoder) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
+func (c *pbEncoder) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	var musterv1ProbeAttempt v1.ProbeAttempt
 	musterv1ProbeAttempt.Time = encodeTime(source.Attempt.Start)
 	musterv1ProbeAttempt.Container = source.ID.Container
@@ -1979,7 +1979,7 @@ func (c *generatedEncoder) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttem
 	musterv1ProbeAttempt.Output = source.Attempt.Output
 	return &musterv1ProbeAttempt
 }
-func (c *generatedEncoder) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
+func (c *pbEncoder) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
 	var pMusterv1HeldStatus *v1.HeldStatus
 	if source != nil {
 		var musterv1HeldStatus v1.HeldStatus
@@ -1991,7 +1991,7 @@ func (c *generatedEncoder) reportedStatus(source *spec.ReportedStatus) *v1.HeldS
 	}
 	return pMusterv1HeldStatus
 }
-func (c *generatedEncoder) resourceList(source *spec.ResourceList) *v1.ResourceList {
+func (c *pbEncoder) resourceList(source *spec.ResourceList) *v1.ResourceList {
 	var pMusterv1ResourceList *v1.ResourceList
 	if source != nil {
 		var musterv1ResourceList v1.ResourceList
@@ -2001,7 +2001,7 @@ func (c *generatedEncoder) resourceList(source *spec.ResourceList) *v1.ResourceL
 	}
 	return pMusterv1ResourceList
 }
-func (c *generatedEncoder) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
+func (c *pbEncoder) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
 	var agentv1RestartGuard v11.RestartGuard
 	agentv1RestartGuard.Uid = source.UID
 	agentv1RestartGuard.Epoch = source.Epoch
@@ -2011,7 +2011,7 @@ func (c *generatedEncoder) restartPermit(source spec.RestartPermit) *v11.Restart
 	agentv1RestartGuard.ReleaseAfter = durationpb.New(source.ReleaseAfter)
 	return &agentv1RestartGuard
 }
-func (c *generatedEncoder) restartPermits(source []spec.RestartPermit) []*v11.RestartGuard {
+func (c *pbEncoder) restartPermits(source []spec.RestartPermit) []*v11.RestartGuard {
 	var pAgentv1RestartGuardList []*v11.RestartGuard
 	if source != nil {
 		pAgentv1RestartGuardList = make([]*v11.RestartGuard, len(source))
@@ -2021,7 +2021,7 @@ func (c *generatedEncoder) restartPermits(source []spec.RestartPermit) []*v11.Re
 	}
 	return pAgentv1RestartGuardList
 }
-func (c *generatedEncoder) running(source *spec.Running) *v1.ContainerRunning {
+func (c *pbEncoder) running(source *spec.Running) *v1.ContainerRunning {
 	var pMusterv1ContainerRunning *v1.ContainerRunning
 	if source != nil {
 		var musterv1ContainerRunning v1.ContainerRunning
@@ -2030,7 +2030,7 @@ func (c *generatedEncoder) running(source *spec.Running) *v1.ContainerRunning {
 	}
 	return pMusterv1ContainerRunning
 }
-func (c *generatedEncoder) secret(source *spec.Secret) *v1.Secret {
+func (c *pbEncoder) secret(source *spec.Secret) *v1.Secret {
 	var pMusterv1Secret *v1.Secret
 	if source != nil {
 		var musterv1Secret v1.Secret
@@ -2042,7 +2042,7 @@ func (c *generatedEncoder) secret(source *spec.Secret) *v1.Secret {
 	}
 	return pMusterv1Secret
 }
-func (c *generatedEncoder) selector(source *spec.Selector) *v1.LabelSelector {
+func (c *pbEncoder) selector(source *spec.Selector) *v1.LabelSelector {
 	var pMusterv1LabelSelector *v1.LabelSelector
 	if source != nil {
 		var musterv1LabelSelector v1.LabelSelector
@@ -2057,7 +2057,7 @@ func (c *generatedEncoder) selector(source *spec.Selector) *v1.LabelSelector {
 	}
 	return pMusterv1LabelSelector
 }
-func (c *generatedEncoder) service(source *spec.Service) *v1.Service {
+func (c *pbEncoder) service(source *spec.Service) *v1.Service {
 	var pMusterv1Service *v1.Service
 	if source != nil {
 		var musterv1Service v1.Service
@@ -2067,7 +2067,7 @@ func (c *generatedEncoder) service(source *spec.Service) *v1.Service {
 	}
 	return pMusterv1Service
 }
-func (c *generatedEncoder) servicePort(source spec.ServicePort) *v1.ServicePort {
+func (c *pbEncoder) servicePort(source spec.ServicePort) *v1.ServicePort {
 	var musterv1ServicePort v1.ServicePort
 	musterv1ServicePort.Name = source.Name
 	musterv1ServicePort.Protocol = source.Protocol
@@ -2076,7 +2076,7 @@ func (c *generatedEncoder) servicePort(source spec.ServicePort) *v1.ServicePort 
 	musterv1ServicePort.NodePort = source.NodePort
 	return &musterv1ServicePort
 }
-func (c *generatedEncoder) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
+func (c *pbEncoder) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
 	var musterv1ServiceSpec v1.ServiceSpec
 	musterv1ServiceSpec.Selector = source.Selector
 	if source.Ports != nil {
@@ -2095,7 +2095,7 @@ func (c *generatedEncoder) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec 
 	musterv1ServiceSpec.ExternalTrafficPolicy = source.ExternalPolicy
 	return &musterv1ServiceSpec
 }
-func (c *generatedEncoder) sleep(source *spec.SleepAction) *v1.SleepAction {
+func (c *pbEncoder) sleep(source *spec.SleepAction) *v1.SleepAction {
 	var pMusterv1SleepAction *v1.SleepAction
 	if source != nil {
 		var musterv1SleepAction v1.SleepAction
@@ -2104,7 +2104,7 @@ func (c *generatedEncoder) sleep(source *spec.SleepAction) *v1.SleepAction {
 	}
 	return pMusterv1SleepAction
 }
-func (c *generatedEncoder) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
+func (c *pbEncoder) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
 	var musterv1Condition v1.Condition
 	musterv1Condition.Type = source.Type
 	musterv1Condition.Status = string(source.Status)
@@ -2113,7 +2113,7 @@ func (c *generatedEncoder) specConditionToPMusterv1Condition(source spec.Conditi
 	musterv1Condition.TransitionTime = encodeTime(source.TransitionTime)
 	return &musterv1Condition
 }
-func (c *generatedEncoder) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v1.ContainerStatus {
+func (c *pbEncoder) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v1.ContainerStatus {
 	var musterv1ContainerStatus v1.ContainerStatus
 	musterv1ContainerStatus.Name = source.Name
 	musterv1ContainerStatus.Id = source.ID
@@ -2126,20 +2126,20 @@ func (c *generatedEncoder) specContainerStatusToPMusterv1ContainerStatus(source 
 	musterv1ContainerStatus.ImageId = source.ImageID
 	return &musterv1ContainerStatus
 }
-func (c *generatedEncoder) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.DnsOption {
+func (c *pbEncoder) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.DnsOption {
 	var musterv1DnsOption v1.DnsOption
 	musterv1DnsOption.Name = source.Name
 	musterv1DnsOption.Value = source.Value
 	return &musterv1DnsOption
 }
-func (c *generatedEncoder) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
+func (c *pbEncoder) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
 	var musterv1EndpointPort v1.EndpointPort
 	musterv1EndpointPort.Name = source.Name
 	musterv1EndpointPort.Protocol = source.Protocol
 	musterv1EndpointPort.Port = source.Port
 	return &musterv1EndpointPort
 }
-func (c *generatedEncoder) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.Endpoint {
+func (c *pbEncoder) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.Endpoint {
 	var musterv1Endpoint v1.Endpoint
 	musterv1Endpoint.Ip = source.IP
 	musterv1Endpoint.Ready = source.Ready
@@ -2155,7 +2155,7 @@ func (c *generatedEncoder) specEndpointToPMusterv1Endpoint(source spec.Endpoint)
 	}
 	return &musterv1Endpoint
 }
-func (c *generatedEncoder) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
+func (c *pbEncoder) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
 	var musterv1EnvFrom v1.EnvFrom
 	musterv1EnvFrom.Prefix = source.Prefix
 	musterv1EnvFrom.Kind = source.Kind
@@ -2163,7 +2163,7 @@ func (c *generatedEncoder) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v
 	musterv1EnvFrom.Optional = source.Optional
 	return &musterv1EnvFrom
 }
-func (c *generatedEncoder) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
+func (c *pbEncoder) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
 	var musterv1EnvVar v1.EnvVar
 	musterv1EnvVar.Name = source.Name
 	musterv1EnvVar.Value = source.Value
@@ -2172,7 +2172,7 @@ func (c *generatedEncoder) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.E
 	musterv1EnvVar.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1EnvVar
 }
-func (c *generatedEncoder) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.FileItem {
+func (c *pbEncoder) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.FileItem {
 	var musterv1FileItem v1.FileItem
 	musterv1FileItem.Key = source.Key
 	musterv1FileItem.Path = source.Path
@@ -2181,7 +2181,7 @@ func (c *generatedEncoder) specFileItemToPMusterv1FileItem(source spec.FileItem)
 	musterv1FileItem.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1FileItem
 }
-func (c *generatedEncoder) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
+func (c *pbEncoder) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
 	var musterv1FileSource v1.FileSource
 	musterv1FileSource.Kind = source.Kind
 	musterv1FileSource.Name = source.Name
@@ -2194,13 +2194,13 @@ func (c *generatedEncoder) specFileSourceToPMusterv1FileSource(source spec.FileS
 	}
 	return &musterv1FileSource
 }
-func (c *generatedEncoder) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpHeader {
+func (c *pbEncoder) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpHeader {
 	var musterv1HttpHeader v1.HttpHeader
 	musterv1HttpHeader.Name = source.Name
 	musterv1HttpHeader.Value = source.Value
 	return &musterv1HttpHeader
 }
-func (c *generatedEncoder) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
+func (c *pbEncoder) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
 	var musterv1VolumeMount v1.VolumeMount
 	musterv1VolumeMount.Volume = source.Volume
 	musterv1VolumeMount.Path = source.Path
@@ -2208,20 +2208,20 @@ func (c *generatedEncoder) specMountToPMusterv1VolumeMount(source spec.Mount) *v
 	musterv1VolumeMount.SubPath = source.SubPath
 	return &musterv1VolumeMount
 }
-func (c *generatedEncoder) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v1.NodeImage {
+func (c *pbEncoder) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v1.NodeImage {
 	var musterv1NodeImage v1.NodeImage
 	musterv1NodeImage.Names = source.Names
 	musterv1NodeImage.SizeBytes = source.SizeBytes
 	return &musterv1NodeImage
 }
-func (c *generatedEncoder) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v1.NodeRequirement {
+func (c *pbEncoder) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v1.NodeRequirement {
 	var musterv1NodeRequirement v1.NodeRequirement
 	musterv1NodeRequirement.Key = source.Key
 	musterv1NodeRequirement.Operator = encodeNodeOperator(source.Operator)
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
 }
-func (c *generatedEncoder) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
+func (c *pbEncoder) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
 	var musterv1ObjectReference v1.ObjectReference
 	musterv1ObjectReference.Kind = source.Kind
 	musterv1ObjectReference.Namespace = source.Namespace
@@ -2230,14 +2230,14 @@ func (c *generatedEncoder) specObjectRefToPMusterv1ObjectReference(source spec.O
 	musterv1ObjectReference.FieldPath = source.FieldPath
 	return &musterv1ObjectReference
 }
-func (c *generatedEncoder) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v1.PodTemplate {
+func (c *pbEncoder) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v1.PodTemplate {
 	var musterv1PodTemplate v1.PodTemplate
 	musterv1PodTemplate.Labels = source.Labels
 	musterv1PodTemplate.Annotations = source.Annotations
 	musterv1PodTemplate.Spec = c.podSpec(source.Spec)
 	return &musterv1PodTemplate
 }
-func (c *generatedEncoder) specPortToPMusterv1ContainerPort(source spec.Port) *v1.ContainerPort {
+func (c *pbEncoder) specPortToPMusterv1ContainerPort(source spec.Port) *v1.ContainerPort {
 	var musterv1ContainerPort v1.ContainerPort
 	musterv1ContainerPort.Name = source.Name
 	musterv1ContainerPort.Number = source.Number
@@ -2245,41 +2245,41 @@ func (c *generatedEncoder) specPortToPMusterv1ContainerPort(source spec.Port) *v
 	musterv1ContainerPort.HostPort = source.HostPort
 	return &musterv1ContainerPort
 }
-func (c *generatedEncoder) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v1.PreferredNodeTerm {
+func (c *pbEncoder) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v1.PreferredNodeTerm {
 	var musterv1PreferredNodeTerm v1.PreferredNodeTerm
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
 }
-func (c *generatedEncoder) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
+func (c *pbEncoder) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
 	var musterv1RestartRule v1.RestartRule
 	musterv1RestartRule.Action = source.Action
 	musterv1RestartRule.In = source.In
 	musterv1RestartRule.ExitCodes = source.ExitCodes
 	return &musterv1RestartRule
 }
-func (c *generatedEncoder) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v1.LabelExpression {
+func (c *pbEncoder) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v1.LabelExpression {
 	var musterv1LabelExpression v1.LabelExpression
 	musterv1LabelExpression.Key = source.Key
 	musterv1LabelExpression.Operator = encodeSelectorOperator(source.Operator)
 	musterv1LabelExpression.Values = source.Values
 	return &musterv1LabelExpression
 }
-func (c *generatedEncoder) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v1.DeploymentStrategy {
+func (c *pbEncoder) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v1.DeploymentStrategy {
 	var musterv1DeploymentStrategy v1.DeploymentStrategy
 	musterv1DeploymentStrategy.Type = encodeStrategyType(source.Type)
 	musterv1DeploymentStrategy.MaxSurge = encodeIntOrPercent(source.MaxSurge)
 	musterv1DeploymentStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
 	return &musterv1DeploymentStrategy
 }
-func (c *generatedEncoder) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
+func (c *pbEncoder) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
 	var musterv1Taint v1.Taint
 	musterv1Taint.Key = source.Key
 	musterv1Taint.Value = source.Value
 	musterv1Taint.Effect = encodeTaintEffect(source.Effect)
 	return &musterv1Taint
 }
-func (c *generatedEncoder) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v1.ContainerTerminated {
+func (c *pbEncoder) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v1.ContainerTerminated {
 	var musterv1ContainerTerminated v1.ContainerTerminated
 	musterv1ContainerTerminated.ExitCode = source.ExitCode
 	musterv1ContainerTerminated.Signal = source.Signal
@@ -2290,7 +2290,7 @@ func (c *generatedEncoder) specTerminatedToPMusterv1ContainerTerminated(source s
 	musterv1ContainerTerminated.Id = source.ID
 	return &musterv1ContainerTerminated
 }
-func (c *generatedEncoder) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
+func (c *pbEncoder) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
 	var musterv1Volume v1.Volume
 	musterv1Volume.Name = source.Name
 	musterv1Volume.HostPath = source.HostPath
@@ -2299,13 +2299,13 @@ func (c *generatedEncoder) specVolumeToPMusterv1Volume(source spec.Volume) *v1.V
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
 	return &musterv1Volume
 }
-func (c *generatedEncoder) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
+func (c *pbEncoder) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
 	var musterv1WeightedPodTerm v1.WeightedPodTerm
 	musterv1WeightedPodTerm.Weight = source.Weight
 	musterv1WeightedPodTerm.Term = c.podTerm(source.Term)
 	return &musterv1WeightedPodTerm
 }
-func (c *generatedEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySpreadConstraint {
+func (c *pbEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySpreadConstraint {
 	var musterv1TopologySpreadConstraint v1.TopologySpreadConstraint
 	musterv1TopologySpreadConstraint.MaxSkew = source.MaxSkew
 	musterv1TopologySpreadConstraint.TopologyKey = source.TopologyKey
@@ -2317,7 +2317,7 @@ func (c *generatedEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.To
 	musterv1TopologySpreadConstraint.MatchLabelKeys = source.MatchLabelKeys
 	return &musterv1TopologySpreadConstraint
 }
-func (c *generatedEncoder) stop(source *spec.Stop) *v1.Stop {
+func (c *pbEncoder) stop(source *spec.Stop) *v1.Stop {
 	var pMusterv1Stop *v1.Stop
 	if source != nil {
 		var musterv1Stop v1.Stop
@@ -2327,7 +2327,7 @@ func (c *generatedEncoder) stop(source *spec.Stop) *v1.Stop {
 	}
 	return pMusterv1Stop
 }
-func (c *generatedEncoder) taints(source []spec.Taint) []*v1.Taint {
+func (c *pbEncoder) taints(source []spec.Taint) []*v1.Taint {
 	var pMusterv1TaintList []*v1.Taint
 	if source != nil {
 		pMusterv1TaintList = make([]*v1.Taint, len(source))
@@ -2337,7 +2337,7 @@ func (c *generatedEncoder) taints(source []spec.Taint) []*v1.Taint {
 	}
 	return pMusterv1TaintList
 }
-func (c *generatedEncoder) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
+func (c *pbEncoder) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
 	var pMusterv1TcpSocketAction *v1.TcpSocketAction
 	if source != nil {
 		var musterv1TcpSocketAction v1.TcpSocketAction
@@ -2347,7 +2347,7 @@ func (c *generatedEncoder) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
 	}
 	return pMusterv1TcpSocketAction
 }
-func (c *generatedEncoder) terminated(source *spec.Terminated) *v1.ContainerTerminated {
+func (c *pbEncoder) terminated(source *spec.Terminated) *v1.ContainerTerminated {
 	var pMusterv1ContainerTerminated *v1.ContainerTerminated
 	if source != nil {
 		var musterv1ContainerTerminated v1.ContainerTerminated
@@ -2362,7 +2362,7 @@ func (c *generatedEncoder) terminated(source *spec.Terminated) *v1.ContainerTerm
 	}
 	return pMusterv1ContainerTerminated
 }
-func (c *generatedEncoder) terminationRecord(source spec.TerminationRecord) *v11.InstanceEnd {
+func (c *pbEncoder) terminationRecord(source spec.TerminationRecord) *v11.InstanceEnd {
 	var agentv1InstanceEnd v11.InstanceEnd
 	agentv1InstanceEnd.Attempt = source.Attempt
 	agentv1InstanceEnd.Terminated = c.specTerminatedToPMusterv1ContainerTerminated(source.Terminated)
@@ -2376,7 +2376,7 @@ func (c *generatedEncoder) terminationRecord(source spec.TerminationRecord) *v11
 	agentv1InstanceEnd.Hint = source.Hint
 	return &agentv1InstanceEnd
 }
-func (c *generatedEncoder) toleration(source spec.Toleration) *v1.Toleration {
+func (c *pbEncoder) toleration(source spec.Toleration) *v1.Toleration {
 	var musterv1Toleration v1.Toleration
 	musterv1Toleration.Key = source.Key
 	musterv1Toleration.Operator = encodeTolerationOperator(source.Operator)
@@ -2385,7 +2385,7 @@ func (c *generatedEncoder) toleration(source spec.Toleration) *v1.Toleration {
 	musterv1Toleration.TolerationSeconds = source.Seconds
 	return &musterv1Toleration
 }
-func (c *generatedEncoder) waiting(source *spec.Waiting) *v1.ContainerWaiting {
+func (c *pbEncoder) waiting(source *spec.Waiting) *v1.ContainerWaiting {
 	var pMusterv1ContainerWaiting *v1.ContainerWaiting
 	if source != nil {
 		var musterv1ContainerWaiting v1.ContainerWaiting

@@ -19,9 +19,9 @@ import (
 // is part of the stored format: records are compared by their bytes.
 //
 // goverter:converter
-// goverter:name generatedEncoder
+// goverter:name pbEncoder
 // goverter:output:file convert_gen.go
-// goverter:output:raw var enc = &generatedEncoder{}
+// goverter:output:raw var enc = &pbEncoder{}
 // goverter:matchIgnoreCase
 // goverter:ignoreUnexported
 // goverter:skipCopySameType
