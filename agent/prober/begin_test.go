@@ -137,7 +137,9 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 			},
 		}
 		for _, change := range []func(){
-			func() {}, func() { target.Address = "2" }, func() { target.Instance = "j" }, func() { target.Ports = []spec.Port{{Name: "a", Number: 1}} },
+			func() {}, func() { target.Address = "2" }, func() { target.Instance = "j" }, func() {
+				target.Ports = []spec.Port{{Name: "a", Number: 1}}
+			},
 			func() { other := *target.Probe; other.FailureThreshold = 4; target.Probe = &other },
 		} {
 			change()

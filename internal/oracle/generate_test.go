@@ -66,7 +66,8 @@ func (t draw) pod() *corev1.Pod {
 	p.Namespace = pick(t, []string{"", "default", "team-1"}, []string{"Team", "a.b", strings.Repeat("n", 64)})
 	if t.chance(30) {
 		p.Labels = map[string]string{
-			pick(t, []string{"app", "example.com/app"}, []string{"", "a b", "/x", "Example.com/x", strings.Repeat("l", 64)}): pick(t, []string{"web", ""}, []string{"a b", "-", strings.Repeat("v", 64)}),
+			pick(t, []string{"app", "example.com/app"}, []string{"", "a b", "/x", "Example.com/x", strings.Repeat("l", 64)}): pick(t,
+				[]string{"web", ""}, []string{"a b", "-", strings.Repeat("v", 64)}),
 		}
 	}
 	if t.chance(20) {
@@ -107,7 +108,8 @@ func repair(s *corev1.PodSpec) {
 	if s.DNSPolicy == corev1.DNSNone && len(s.DNSConfig.Nameservers) == 0 {
 		s.DNSConfig.Nameservers = []string{"127.0.0.1"}
 	}
-	if c := s.TopologySpreadConstraints; len(c) == 2 && c[0].TopologyKey == c[1].TopologyKey && c[0].WhenUnsatisfiable == c[1].WhenUnsatisfiable {
+	if c := s.TopologySpreadConstraints; len(c) == 2 && c[0].TopologyKey == c[1].TopologyKey &&
+		c[0].WhenUnsatisfiable == c[1].WhenUnsatisfiable {
 		s.TopologySpreadConstraints = c[:1]
 	}
 	for i := range s.Volumes {
@@ -200,11 +202,15 @@ func (t draw) podSpec() corev1.PodSpec {
 	s.TerminationGracePeriodSeconds = maybe(t, 30, func() int64 { return pick(t, []int64{0, 1, 30, 3600}, []int64{-1, -30}) })
 	s.ShareProcessNamespace = maybe(t, 20, func() bool { return t.chance(60) })
 	if t.chance(20) {
-		s.NodeSelector = map[string]string{pick(t, []string{"disk", "example.com/disk"}, []string{"a b", ""}): pick(t, []string{"ssd", ""}, []string{"a b"})}
+		s.NodeSelector = map[string]string{
+			pick(t, []string{"disk", "example.com/disk"}, []string{"a b", ""}): pick(t, []string{"ssd", ""}, []string{"a b"}),
+		}
 	}
 	if t.chance(25) {
 		s.ReadinessGates = many(t, 2, func(int) corev1.PodReadinessGate {
-			return corev1.PodReadinessGate{ConditionType: pick(t, []corev1.PodConditionType{"ready", "example.com/Gate"}, []corev1.PodConditionType{"", "a b"})}
+			return corev1.PodReadinessGate{
+				ConditionType: pick(t, []corev1.PodConditionType{"ready", "example.com/Gate"}, []corev1.PodConditionType{"", "a b"}),
+			}
 		})
 	}
 	if t.chance(80) {
@@ -301,7 +307,8 @@ func (t draw) container(name string, initial bool) corev1.Container {
 		c.ReadinessProbe = maybe(t, 50, func() corev1.Probe { return t.probe(true) })
 		c.StartupProbe = maybe(t, 50, func() corev1.Probe { return t.probe(false) })
 		if t.chance(35) {
-			if c.Lifecycle = (&corev1.Lifecycle{PostStart: maybe(t, 60, t.hook), PreStop: maybe(t, 60, t.hook)}); *c.Lifecycle == (corev1.Lifecycle{}) {
+			if c.Lifecycle = (&corev1.Lifecycle{PostStart: maybe(t, 60, t.hook),
+				PreStop: maybe(t, 60, t.hook)}); *c.Lifecycle == (corev1.Lifecycle{}) {
 				c.Lifecycle = nil
 			}
 		}
@@ -310,11 +317,14 @@ func (t draw) container(name string, initial bool) corev1.Container {
 }
 
 func (t draw) rule() corev1.ContainerRestartRule {
-	r := corev1.ContainerRestartRule{Action: pick(t, []corev1.ContainerRestartRuleAction{"Restart", "RestartAllContainers"}, []corev1.ContainerRestartRuleAction{"", "Stop"})}
+	r := corev1.ContainerRestartRule{
+		Action: pick(t, []corev1.ContainerRestartRuleAction{"Restart", "RestartAllContainers"}, []corev1.ContainerRestartRuleAction{"", "Stop"}),
+	}
 	if t.chance(95) {
 		r.ExitCodes = &corev1.ContainerRestartRuleOnExitCodes{
-			Operator: pick(t, []corev1.ContainerRestartRuleOnExitCodesOperator{"In", "NotIn"}, []corev1.ContainerRestartRuleOnExitCodesOperator{"", "in"}),
-			Values:   pick(t, [][]int32{{1}, {42, 137}, {0}}, [][]int32{{}, make([]int32, 256), {-1}}),
+			Operator: pick(t, []corev1.ContainerRestartRuleOnExitCodesOperator{"In", "NotIn"},
+				[]corev1.ContainerRestartRuleOnExitCodesOperator{"", "in"}),
+			Values: pick(t, [][]int32{{1}, {42, 137}, {0}}, [][]int32{{}, make([]int32, 256), {-1}}),
 		}
 	}
 	return r
@@ -348,7 +358,8 @@ func (t draw) probe(readiness bool) corev1.Probe {
 
 func (t draw) port() intstr.IntOrString {
 	return pick(t, []intstr.IntOrString{intstr.FromInt32(80), intstr.FromInt32(8080), intstr.FromString("http")},
-		[]intstr.IntOrString{{}, intstr.FromInt32(65536), intstr.FromInt32(-1), intstr.FromString(""), intstr.FromString("8080"), intstr.FromString("Http"),
+		[]intstr.IntOrString{{}, intstr.FromInt32(65536), intstr.FromInt32(-1), intstr.FromString(""),
+			intstr.FromString("8080"), intstr.FromString("Http"),
 			intstr.FromString("-a"), intstr.FromString("a--b"), intstr.FromString("sixteencharacter")})
 }
 
@@ -421,7 +432,9 @@ func (t draw) hook() (h corev1.LifecycleHandler) {
 }
 
 func (t draw) env() corev1.EnvVar {
-	e := corev1.EnvVar{Name: pick(t, []string{"A", "b.c", "X_1"}, []string{"", "1A", "a b", "A=B", "..", "."}), Value: pick(t, []string{"", "v", "$(A)"}, nil)}
+	e := corev1.EnvVar{
+		Name: pick(t, []string{"A", "b.c", "X_1"}, []string{"", "1A", "a b", "A=B", "..", "."}), Value: pick(t, []string{"", "v", "$(A)"}, nil),
+	}
 	if t.chance(50) {
 		e.ValueFrom, e.Value = &corev1.EnvVarSource{}, pick(t, []string{""}, []string{"v"})
 		set := func(which int) {
@@ -429,9 +442,13 @@ func (t draw) env() corev1.EnvVar {
 			case 0:
 				e.ValueFrom.FieldRef = t.fieldRef()
 			case 1:
-				e.ValueFrom.ConfigMapKeyRef = &corev1.ConfigMapKeySelector{LocalObjectReference: t.reference(), Key: t.key(), Optional: maybe(t, 50, func() bool { return true })}
+				e.ValueFrom.ConfigMapKeyRef = &corev1.ConfigMapKeySelector{
+					LocalObjectReference: t.reference(), Key: t.key(), Optional: maybe(t, 50, func() bool { return true }),
+				}
 			case 2:
-				e.ValueFrom.SecretKeyRef = &corev1.SecretKeySelector{LocalObjectReference: t.reference(), Key: t.key(), Optional: maybe(t, 50, func() bool { return true })}
+				e.ValueFrom.SecretKeyRef = &corev1.SecretKeySelector{
+					LocalObjectReference: t.reference(), Key: t.key(), Optional: maybe(t, 50, func() bool { return true }),
+				}
 			case 3:
 				e.ValueFrom.ResourceFieldRef = t.resourceRef(pick(t, []string{"", "web"}, nil))
 			}
@@ -449,8 +466,11 @@ func (t draw) env() corev1.EnvVar {
 func (t draw) fieldRef() *corev1.ObjectFieldSelector {
 	return &corev1.ObjectFieldSelector{
 		APIVersion: pick(t, []string{"", "v1"}, []string{"v2"}),
-		FieldPath: pick(t, []string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels['app']", "metadata.annotations['example.com/x']",
-			"spec.nodeName", "status.podIP", "status.hostIP"}, []string{"", "spec.containers", "metadata.labels", "metadata.labels['a b']", "metadata.labels['']", "metadata.labels[app]"}),
+		FieldPath: pick(t,
+			[]string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels['app']", "metadata.annotations['example.com/x']",
+				"spec.nodeName", "status.podIP", "status.hostIP"}, []string{
+				"", "spec.containers", "metadata.labels", "metadata.labels['a b']", "metadata.labels['']", "metadata.labels[app]",
+			}),
 	}
 }
 
@@ -531,13 +551,16 @@ func (t draw) podSecurity() *corev1.PodSecurityContext {
 func (t draw) id() int64 { return pick(t, []int64{1000, 0, 65534}, []int64{-1, 1 << 32}) }
 
 func (t draw) seccomp() *corev1.SeccompProfile {
-	return &corev1.SeccompProfile{Type: pick(t, []corev1.SeccompProfileType{"RuntimeDefault", "Unconfined"}, []corev1.SeccompProfileType{"", "Default"})}
+	return &corev1.SeccompProfile{
+		Type: pick(t, []corev1.SeccompProfileType{"RuntimeDefault", "Unconfined"}, []corev1.SeccompProfileType{"", "Default"}),
+	}
 }
 
 func (t draw) security() *corev1.SecurityContext {
 	s := &corev1.SecurityContext{
 		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.chance(50) }),
-		ReadOnlyRootFilesystem: maybe(t, 40, func() bool { return t.chance(50) }), AllowPrivilegeEscalation: maybe(t, 40, func() bool { return t.chance(50) }),
+		ReadOnlyRootFilesystem:   maybe(t, 40, func() bool { return t.chance(50) }),
+		AllowPrivilegeEscalation: maybe(t, 40, func() bool { return t.chance(50) }),
 	}
 	if t.chance(40) {
 		s.Capabilities = &corev1.Capabilities{
@@ -567,22 +590,31 @@ func (t draw) volume(i int) corev1.Volume {
 			v.HostPath = &corev1.HostPathVolumeSource{
 				Path: pick(t, []string{"/data", "/srv/x"}, []string{"", "/a/../b"}),
 				Type: maybe(t, 50, func() corev1.HostPathType {
-					return pick(t, []corev1.HostPathType{"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"}, []corev1.HostPathType{"dir"})
+					return pick(t, []corev1.HostPathType{"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"},
+						[]corev1.HostPathType{"dir"})
 				}),
 			}
 		case 2:
-			v.ConfigMap = &corev1.ConfigMapVolumeSource{LocalObjectReference: t.reference(), Items: t.items(), DefaultMode: t.mode(), Optional: maybe(t, 30, func() bool { return true })}
+			v.ConfigMap = &corev1.ConfigMapVolumeSource{
+				LocalObjectReference: t.reference(), Items: t.items(), DefaultMode: t.mode(), Optional: maybe(t, 30, func() bool { return true }),
+			}
 		case 3:
-			v.Secret = &corev1.SecretVolumeSource{SecretName: t.reference().Name, Items: t.items(), DefaultMode: t.mode(), Optional: maybe(t, 30, func() bool { return true })}
+			v.Secret = &corev1.SecretVolumeSource{
+				SecretName: t.reference().Name, Items: t.items(), DefaultMode: t.mode(), Optional: maybe(t, 30, func() bool { return true }),
+			}
 		case 4:
 			v.DownwardAPI = &corev1.DownwardAPIVolumeSource{Items: many(t, 2, t.downward), DefaultMode: t.mode()}
 		case 5:
 			v.Projected = &corev1.ProjectedVolumeSource{DefaultMode: t.mode(), Sources: many(t, 4, func(int) (s corev1.VolumeProjection) {
 				switch t.upTo(3) {
 				case 0:
-					s.ConfigMap = &corev1.ConfigMapProjection{LocalObjectReference: t.reference(), Items: t.items(), Optional: maybe(t, 30, func() bool { return true })}
+					s.ConfigMap = &corev1.ConfigMapProjection{
+						LocalObjectReference: t.reference(), Items: t.items(), Optional: maybe(t, 30, func() bool { return true }),
+					}
 				case 1:
-					s.Secret = &corev1.SecretProjection{LocalObjectReference: t.reference(), Items: t.items(), Optional: maybe(t, 30, func() bool { return true })}
+					s.Secret = &corev1.SecretProjection{
+						LocalObjectReference: t.reference(), Items: t.items(), Optional: maybe(t, 30, func() bool { return true }),
+					}
 				default:
 					s.DownwardAPI = &corev1.DownwardAPIProjection{Items: many(t, 2, t.downward)}
 				}
@@ -613,7 +645,8 @@ func (t draw) downward(int) corev1.DownwardAPIVolumeFile {
 	f := corev1.DownwardAPIVolumeFile{Path: t.path(), Mode: t.mode()}
 	if t.chance(60) {
 		f.FieldRef = t.fieldRef()
-		f.FieldRef.FieldPath = pick(t, []string{"metadata.name", "metadata.labels", "metadata.annotations", "metadata.labels['a']"}, []string{"", "spec.nodeName", "status.podIP"})
+		f.FieldRef.FieldPath = pick(t, []string{"metadata.name", "metadata.labels", "metadata.annotations", "metadata.labels['a']"},
+			[]string{"", "spec.nodeName", "status.podIP"})
 	} else {
 		f.ResourceFieldRef = t.resourceRef(pick(t, []string{"web"}, []string{"", "gone"}))
 	}
@@ -635,8 +668,9 @@ func (t draw) toleration() corev1.Toleration {
 
 func (t draw) requirement() corev1.NodeSelectorRequirement {
 	r := corev1.NodeSelectorRequirement{
-		Key:      pick(t, []string{"zone", "example.com/x"}, []string{"", "a b"}),
-		Operator: pick(t, []corev1.NodeSelectorOperator{"In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"}, []corev1.NodeSelectorOperator{"", "Is"}),
+		Key: pick(t, []string{"zone", "example.com/x"}, []string{"", "a b"}),
+		Operator: pick(t, []corev1.NodeSelectorOperator{"In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"},
+			[]corev1.NodeSelectorOperator{"", "Is"}),
 	}
 	switch r.Operator {
 	case "Exists", "DoesNotExist":
@@ -653,8 +687,9 @@ func (t draw) nodeTerm() corev1.NodeSelectorTerm {
 	n := corev1.NodeSelectorTerm{MatchExpressions: many(t, 2, func(int) corev1.NodeSelectorRequirement { return t.requirement() })}
 	if t.chance(40) {
 		n.MatchFields = []corev1.NodeSelectorRequirement{{
-			Key: pick(t, []string{"metadata.name"}, []string{"metadata.uid", ""}), Operator: pick(t, []corev1.NodeSelectorOperator{"In", "NotIn"}, []corev1.NodeSelectorOperator{"Exists"}),
-			Values: pick(t, [][]string{{"node-1"}}, [][]string{nil, {"a", "b"}}),
+			Key:      pick(t, []string{"metadata.name"}, []string{"metadata.uid", ""}),
+			Operator: pick(t, []corev1.NodeSelectorOperator{"In", "NotIn"}, []corev1.NodeSelectorOperator{"Exists"}),
+			Values:   pick(t, [][]string{{"node-1"}}, [][]string{nil, {"a", "b"}}),
 		}}
 	}
 	return n
@@ -712,10 +747,14 @@ func (t draw) affinity() *corev1.Affinity {
 	}
 	term := func(int) corev1.PodAffinityTerm { return t.podTerm() }
 	if t.chance(60) {
-		a.PodAffinity = &corev1.PodAffinity{PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term)}
+		a.PodAffinity = &corev1.PodAffinity{
+			PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term),
+		}
 	}
 	if t.chance(60) {
-		a.PodAntiAffinity = &corev1.PodAntiAffinity{PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term)}
+		a.PodAntiAffinity = &corev1.PodAntiAffinity{
+			PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term),
+		}
 	}
 	return a
 }
@@ -723,7 +762,8 @@ func (t draw) affinity() *corev1.Affinity {
 func (t draw) spread() corev1.TopologySpreadConstraint {
 	s := corev1.TopologySpreadConstraint{
 		MaxSkew: pick(t, []int32{1, 2}, []int32{0, -1}), TopologyKey: pick(t, []string{"zone", "kubernetes.io/hostname"}, []string{"", "a b"}),
-		WhenUnsatisfiable: pick(t, []corev1.UnsatisfiableConstraintAction{"DoNotSchedule", "ScheduleAnyway"}, []corev1.UnsatisfiableConstraintAction{"", "Never"}),
+		WhenUnsatisfiable: pick(t, []corev1.UnsatisfiableConstraintAction{"DoNotSchedule", "ScheduleAnyway"},
+			[]corev1.UnsatisfiableConstraintAction{"", "Never"}),
 	}
 	if t.chance(90) {
 		s.LabelSelector = t.selector()

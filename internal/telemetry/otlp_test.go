@@ -93,7 +93,9 @@ func TestAllSignalsAreExportedOverBothProtocols(t *testing.T) {
 			if len(spans) != 1 || spans[0].GetName() != "failover" {
 				t.Fatalf("spans %v, want one", spans)
 			}
-			for what, got := range map[string]map[string]string{"span": spans[0].Resource, "metric": c.Metric("muster_test"), "log": c.Log("shown")} {
+			for what, got := range map[string]map[string]string{
+				"span": spans[0].Resource, "metric": c.Metric("muster_test"), "log": c.Log("shown"),
+			} {
 				for key, want := range map[string]string{
 					"service.name": "fleet", "service.instance.id": "c1", "service.version": "1.2.3", "deployment.environment.name": "lab",
 				} {
@@ -114,16 +116,25 @@ func TestExportIsOffUnlessTheEnvironmentEnablesIt(t *testing.T) {
 		env             map[string]string
 		traces, metrics string
 	}{
-		"nothing is set":                    {nil, "", ""},
-		"an endpoint":                       {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318"}, "http/protobuf", "http/protobuf"},
-		"an endpoint of one signal":         {map[string]string{"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://c:4318/v1/traces"}, "http/protobuf", ""},
-		"a protocol alone":                  {map[string]string{"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, "", ""},
-		"an exporter by name":               {map[string]string{"OTEL_TRACES_EXPORTER": "otlp"}, "http/protobuf", ""},
-		"none, for all the endpoint":        {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_METRICS_EXPORTER": "none"}, "http/protobuf", ""},
-		"prometheus, which is there anyway": {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_METRICS_EXPORTER": "prometheus"}, "http/protobuf", ""},
-		"two exporters":                     {map[string]string{"OTEL_METRICS_EXPORTER": "prometheus, otlp"}, "", "http/protobuf"},
+		"nothing is set": {nil, "", ""},
+		"an endpoint": {
+			map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318"}, "http/protobuf", "http/protobuf",
+		},
+		"an endpoint of one signal": {
+			map[string]string{"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://c:4318/v1/traces"}, "http/protobuf", "",
+		},
+		"a protocol alone":    {map[string]string{"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, "", ""},
+		"an exporter by name": {map[string]string{"OTEL_TRACES_EXPORTER": "otlp"}, "http/protobuf", ""},
+		"none, for all the endpoint": {
+			map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_METRICS_EXPORTER": "none"}, "http/protobuf", "",
+		},
+		"prometheus, which is there anyway": {
+			map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_METRICS_EXPORTER": "prometheus"}, "http/protobuf", "",
+		},
+		"two exporters": {map[string]string{"OTEL_METRICS_EXPORTER": "prometheus, otlp"}, "", "http/protobuf"},
 		"a protocol of one signal": {map[string]string{
-			"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4317", "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf", "OTEL_EXPORTER_OTLP_METRICS_PROTOCOL": "grpc",
+			"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4317", "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
+			"OTEL_EXPORTER_OTLP_METRICS_PROTOCOL": "grpc",
 		}, "http/protobuf", "grpc"},
 		"the whole switched off": {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_SDK_DISABLED": "TRUE"}, "", ""},
 	} {
