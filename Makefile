@@ -38,9 +38,10 @@ build-arm64: ## check that the supervisor and the agent compile for arm64
 demo: build ## show a cluster, a failing probe and a node failure on this machine
 	sh deploy/examples/demo.sh
 
+# "make lint" includes go vet, so the tests skip it.
 .PHONY: test
 test: build ## run the package tests, then the cluster tests (needs neither root nor a network)
-	go test $(rest)
+	go test -vet=off $(rest)
 	MUSTER_BIN=$(CURDIR)/bin/muster go test -timeout 15m $(e2e)
 
 .PHONY: test-user
@@ -49,7 +50,7 @@ test-user: build ## as root: run the cluster tests as a non-root user
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test -race -short $(rest)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test -vet=off -race -short $(rest)
 
 .PHONY: model
 model: ## check the fence's model with 300,000 seeded histories

@@ -187,7 +187,9 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 			If:   []store.Cond{{Key: key, Revision: revision}},
 			Then: []store.Write{{Key: key, Value: &spec.Blob{Data: []byte(text)}}},
 		})
-		took = time.Since(began)
+		if took = time.Since(began); errors.Is(err, store.ErrUnknown) {
+			return err // a read would time out too
+		}
 		if r, read := db.Get(t.Context(), key); read == nil {
 			revision = r.Revision
 		}
