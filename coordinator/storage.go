@@ -55,6 +55,9 @@ func (r *run) prepareStore() (err error) {
 	if r.cfg.Etcd == nil {
 		return r.dir.CheckSpace(minFreeBytes)
 	}
+	if etcd.Size(r.etcdDir()) > 0 {
+		r.log.Warn("--etcd-endpoints is set, so the existing embedded store is neither used nor migrated", "dir", r.etcdDir())
+	}
 	telemetry.NotifySystemdWaiting("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
 	if err = r.claimExternalStore(r.starting); err != nil && r.starting.Err() != nil {
 		return errInterrupted

@@ -124,7 +124,8 @@ Pods that are not in the snapshot are stopped.`,
 			}
 			fmt.Fprintf(o.env.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0],
 				s.Records, s.Revision, s.Time.Format(time.RFC3339), state.Generation)
-			fmt.Fprintf(o.env.Stderr, "next: stop the old coordinator, then run \"muster coordinator --data-dir %s\" with the same --listen\n", dir)
+			fmt.Fprintf(o.env.Stderr,
+				"next: make sure that the old coordinator is stopped, then start one with --data-dir %s and the same --listen\n", dir)
 			return nil
 		},
 	}
