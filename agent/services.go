@@ -44,7 +44,7 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 		wake.Notify(changed)
 	}
 	if podNet != nil {
-		cfg.IsPod = podNet.Has
+		cfg.IsPod, cfg.Exempt = podNet.Has, podNet.Transactions()
 	}
 	switch {
 	case !hostgw.Permitted():

@@ -30,6 +30,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -264,6 +265,9 @@ func (n *Network) Gateway() netip.Addr {
 	}
 	return netip.Addr{}
 }
+
+// Transactions returns the counter of this network's nftables transactions, which change only its own table.
+func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
 // Has reports whether ip belongs to the pod network of the cluster.
 func (n *Network) Has(ip netip.Addr) bool {

@@ -496,7 +496,9 @@ func TestReconcileRepairsDamage(t *testing.T) {
 	defer table.close()
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
 	t.Run("the ports in the table, and the forwarding", func(t *testing.T) {
-		heal(t, func() error { return table.set(h.net.names.table, &rules{own: netip.MustParsePrefix("10.77.1.0/24")}) }, forwards)
+		heal(t, func() error {
+			return table.set(h.net.names.table, &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.77.1.0/24")})
+		}, forwards)
 	})
 	t.Run("the table, with the routes", func(t *testing.T) {
 		heal(t, func() error { return table.remove(h.net.names.table) }, routes)
@@ -813,7 +815,7 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	}
 	theirs := &tableClient{ns: h.ns}
 	defer theirs.close()
-	if err := theirs.set("theirs", &rules{own: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
+	if err := theirs.set("theirs", &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
 		t.Fatal(err)
 	}
 	before := h.listing()
@@ -944,7 +946,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
-	want := &rules{own: netip.MustParsePrefix("10.77.1.0/24")}
+	want := &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.77.1.0/24")}
 	for i := range 5000 {
 		a := netip.AddrFrom4([4]byte{172, 16, byte(i >> 7), byte(i << 1)})
 		want.inside = append(want.inside, span{a, a})
@@ -969,6 +971,49 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	if len(got.inside) != 5000 || len(got.ports) != 1000 || fmt.Sprint(got.inside) != fmt.Sprint(want.inside) ||
 		fmt.Sprint(got.ports) != fmt.Sprint(want.ports) || fmt.Sprint(got.tags) != fmt.Sprint(want.tags()) {
 		t.Errorf("read %d ranges, %d ports, tags %q", len(got.inside), len(got.ports), got.tags)
+	}
+}
+
+func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 2)
+	setCluster(t, hosts)
+	h, client, server := hosts[0], hosts[0].pod("client"), hosts[1].pod("server")
+	client.serveTCP(client.ip + ":8080")
+	server.serveTCP(server.ip + ":8080")
+	must(t, reaches(client.namespace, server.ip+":8080", client.ip))
+
+	c := cluster(hosts, 0)
+	c.Nodes = nil // the second node is deleted
+	if err := errors.Join(h.net.Set(c), h.net.reconcile()); err != nil {
+		t.Fatal(err)
+	}
+	for range 20 { // more than the burst of the kernel's ICMP rate limit
+		if _, err := client.queryTCP(server.ip + ":8080"); !errors.Is(err, unix.ECONNREFUSED) {
+			t.Fatalf("got %v, want a refused connection", err)
+		}
+	}
+
+	// Its pod CIDR now acts as a foreign network that overlaps the cluster CIDR.
+	h.route("10.0.0.0/8", hosts[1].net.self.String())
+	must(t, reaches(h.namespace, server.ip+":8080", h.net.self.String()))
+	must(t, reaches(server.namespace, client.ip+":8080", server.ip))
+}
+
+func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 2)
+	setCluster(t, hosts)
+	client, near, far := hosts[0].pod("client"), hosts[0].pod("near"), hosts[1].pod("far")
+	old, tables := hosts[0].net.desired(), tableClient{ns: hosts[0].ns}
+	defer tables.close()
+	old.names, old.cluster.Nodes = namesOf("old"), nil
+	if err := tables.set(old.table, old.rules()); err != nil {
+		t.Fatal(err)
+	}
+	for _, server := range []*pod{near, far} {
+		server.serveTCP(server.ip + ":8080")
+		must(t, reaches(client.namespace, server.ip+":8080", client.ip))
 	}
 }
 

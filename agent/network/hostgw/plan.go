@@ -147,8 +147,10 @@ type portMapping struct {
 
 // rules is the desired content of the nftables table.
 type rules struct {
-	own netip.Prefix
-	// inside lists the destinations that pods reach without masquerading, sorted and merged.
+	bridge string
+	// own is the node's pod CIDR, and all is the cluster CIDR.
+	own, all netip.Prefix
+	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span
 	// ports is sorted by comparePorts.
 	ports []portMapping
@@ -160,10 +162,10 @@ type rules struct {
 func (r *rules) tags() []string {
 	var out []string
 	for _, rule := range []string{
-		"prerouting ports", "output ports", "postrouting hairpin", "postrouting masquerade",
+		"prerouting ports", "prerouting reset", "prerouting reject", "output ports", "postrouting hairpin", "postrouting masquerade",
 		"forward reset", "forward reject", "local reset", "local reject", "local redirects",
 	} {
-		out = append(out, fmt.Sprintf("muster 2: %s of %s", rule, r.own))
+		out = append(out, fmt.Sprintf("muster 2: %s of %s in %s", rule, r.own, r.all))
 	}
 	return out
 }
@@ -453,11 +455,14 @@ func (s *observed) mtu(self netip.Addr) int {
 
 // rules returns the desired table. Traffic to pods and to the cluster's nodes is not masqueraded, because these have routes back.
 func (w *desired) rules() *rules {
-	spans := []span{spanOf(w.cluster.All), spanOf(w.cluster.Own), {w.self, w.self}}
+	spans := []span{spanOf(w.cluster.Own), {w.self, w.self}}
 	for _, n := range w.cluster.Nodes {
 		spans = append(spans, spanOf(n.Pods), span{n.Address, n.Address})
 	}
-	r := &rules{own: w.cluster.Own, inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached}
+	r := &rules{
+		bridge: w.bridge, own: w.cluster.Own, all: cmp.Or(w.cluster.All, w.cluster.Own),
+		inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached,
+	}
 	slices.SortFunc(r.ports, comparePorts)
 	return r
 }

@@ -242,7 +242,7 @@ func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 func TestClusterAddressesAreNotMasqueraded(t *testing.T) {
 	w := node1()
 	w.cluster.Nodes = append(w.cluster.Nodes, Node{"old", ip("198.51.100.4"), cidr("10.9.0.0/24")}) // from an earlier cluster CIDR
-	inside := w.rules().inside
+	inside := append(w.rules().inside, spanOf(w.rules().all))
 	for address, want := range map[string]bool{
 		"10.77.1.9": true, "10.77.200.9": true, "10.9.0.200": true, "192.0.2.1": true, "192.0.2.2": true, "198.51.100.4": true,
 		"192.0.2.9": false, "10.9.1.0": false, "10.76.255.255": false, "10.78.0.0": false, "1.1.1.1": false,

@@ -21,16 +21,29 @@ const attachedSet = "attached"
 // ICMP numbers from RFC 792.
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
-// refuseRules returns the rules that reject packets for unused addresses in the node's pod CIDR. TCP clients get a reset, because
-// ICMP errors are rate-limited.
-func refuseRules(own netip.Prefix, attached *nftables.Set) (tcp, other []expr.Any) {
-	unused := append(nft.InNet(nft.Destination, own, expr.CmpOpEq),
+var (
+	// reset refuses TCP packets, and reject refuses any packet. TCP gets a reset, because ICMP is rate-limited.
+	reset  = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
+	reject = []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable}}
+	// toUnicast excludes broadcasts and the machine's own addresses.
+	toUnicast = []expr.Any{
+		&expr.Fib{Register: nft.Register, FlagDADDR: true, ResultADDRTYPE: true},
+		&expr.Cmp{Register: nft.Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_UNICAST)},
+	}
+)
+
+// toUnattached matches packets for unused addresses of the node's pod CIDR. It also checks the bridge, so that a leftover table
+// can't refuse the pods of a later agent.
+func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
+	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: attached.Name, SetID: attached.ID, Invert: true},
-		&expr.Fib{Register: nft.Register, FlagDADDR: true, ResultADDRTYPE: true}, // excludes the gateway and the broadcast address
-		&expr.Cmp{Register: nft.Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_UNICAST)})
-	return slices.Concat(isProtocol(unix.IPPROTO_TCP), unused, []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}),
-		append(unused, &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable})
+	}, toUnicast)
+}
+
+// onLink matches packets whose input or output interface, as selected by key, has the given name.
+func onLink(key expr.MetaKey, name string) []expr.Any {
+	return []expr.Any{&expr.Meta{Key: key, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: nl.ZeroTerminated(name)}}
 }
 
 // dropRedirects returns the rule that drops the ICMP redirects caused by routing between two pods on the same bridge.
@@ -46,7 +59,7 @@ func isProtocol(number byte) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: []byte{number}}}
 }
 
-// routeViaNode makes a pod send traffic for its neighbors to the gateway, because bridged packets would bypass refuseRules.
+// routeViaNode makes a pod send traffic for its neighbors to the gateway, because bridged packets would bypass the node's rules.
 // The calling thread must be in the pod's network namespace.
 func routeViaNode(own netip.Prefix) error {
 	s, err := openSocket()
@@ -86,7 +99,9 @@ func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) er
 		if attached {
 			change = c.SetAddElements
 		}
-		return errors.Join(change(set, addressElements(ip)), c.Flush())
+		// Adding an existing element is a no-op, which Exempt.Flush forbids. The kernel counts any update of a chain as a change.
+		c.AddChain(&nftables.Chain{Table: set.Table, Name: "forward"})
+		return errors.Join(change(set, addressElements(ip)), r.transactions.Flush(c))
 	})
 	if errors.Is(err, unix.ENOENT) {
 		return nil

@@ -20,8 +20,9 @@ const insideSet, portsMap = "inside", "ports"
 
 // tableClient reads and writes the agent's nftables table.
 type tableClient struct {
-	ns   netns.NsHandle
-	conn *nft.Conn
+	ns           netns.NsHandle
+	conn         *nft.Conn
+	transactions nft.Exempt
 }
 
 // with calls f with a cached connection. It closes the connection after an error, since replies may still be queued.
@@ -127,10 +128,10 @@ func chainsOf(t *nftables.Table) []*nftables.Chain {
 
 // set atomically replaces the table.
 func (r *tableClient) set(name string, want *rules) error {
-	return r.with(func(c *nft.Conn) error { return writeTable(c, name, want) })
+	return r.with(func(c *nft.Conn) error { return r.writeTable(c, name, want) })
 }
 
-func writeTable(c *nft.Conn, name string, want *rules) error {
+func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: name}
 	c.AddTable(t) // add the table first, because deleting a missing table would fail
 	c.DelTable(t)
@@ -162,30 +163,36 @@ func writeTable(c *nft.Conn, name string, want *rules) error {
 	}
 	tags := want.tags()
 	own := want.own
-	add := func(tag int, chain *nftables.Chain, parts ...[]expr.Any) {
+	add := func(chain *nftables.Chain, parts ...[]expr.Any) {
 		c.AddRule(&nftables.Rule{
-			Table: t, Chain: chain, Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, tags[tag]),
+			Table: t, Chain: chain, Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, tags[0]),
 		})
+		tags = tags[1:]
 	}
 	// Forward host ports to pods. In nft syntax: fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
-	add(0, chains[0], nft.ToThisNode, dnat)
+	add(chains[0], nft.ToThisNode, dnat)
+	// leaving matches pod traffic whose destination belongs to no node. In nft syntax: ip saddr POD_CIDR ip daddr != @inside
+	leaving := append(nft.InNet(nft.Source, own, expr.CmpOpEq), nft.Address(nft.Destination, nft.Register),
+		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true})
+	// Refuse such traffic within the cluster CIDR. This precedes routing, which fails without a default route. Connections to
+	// Services skip this NAT chain, so an endpoint on a node that has just joined is not refused.
+	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpEq), toUnicast)
+	add(chains[0], toNoNode, reset)
+	add(chains[0], toNoNode, reject)
 	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.
-	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
+	add(chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
 	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
-	add(2, chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
-	// Masquerade pod traffic that leaves the cluster. In nft syntax: ip saddr POD_CIDR ip daddr != @inside masquerade
-	add(3, chains[2], nft.InNet(nft.Source, own, expr.CmpOpEq), []expr.Any{
-		nft.Address(nft.Destination, nft.Register),
-		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true},
-	}, masquerade)
-	reset, reject := refuseRules(own, attached)
-	add(4, chains[3], reset)
-	add(5, chains[3], reject)
-	add(6, chains[4], reset)
-	add(7, chains[4], reject)
-	add(8, chains[4], dropRedirects(own))
-	return c.Flush()
+	add(chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
+	// Masquerade pod traffic that leaves the cluster.
+	add(chains[2], leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpNeq), masquerade)
+	toNoPod := toUnattached(want, attached)
+	add(chains[3], toNoPod, reset)
+	add(chains[3], toNoPod, reject)
+	add(chains[4], toNoPod, reset)
+	add(chains[4], toNoPod, reject)
+	add(chains[4], dropRedirects(own))
+	return r.transactions.Flush(c)
 }
 
 var masquerade = []expr.Any{&expr.Masq{}}

@@ -217,6 +217,7 @@ type agent struct {
 	model   *Proxy // receives the same updates, and computes the expected checksum
 	stop    func()
 	problem atomic.Value
+	podNet  *hostgw.Network
 }
 
 func newAgent(m *machine, cluster, cidr string, isPod func(netip.Addr) bool) *agent {
@@ -306,7 +307,9 @@ func newCluster(t testing.TB) *cluster {
 			check(t, flat.Attach(t.Context(), container.PodRef{UID: fmt.Sprint(i)}, pod.path(), ip))
 			*into = pod.serve(ip)
 		}
-		return newAgent(m, id, "10.96.0.0/16", flat.Has)
+		a := newAgent(m, id, "10.96.0.0/16", flat.Has)
+		a.podNet = flat
+		return a
 	}
 	c := &cluster{outside: host(99)}
 	c.n1, c.n2 = node(1, &c.a, &c.b), node(2, &c.c)

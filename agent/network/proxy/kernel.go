@@ -56,7 +56,7 @@ type kernel struct {
 	conn  *nft.Conn
 	tx    *nftables.Conn // collects the next transaction
 	ip    *netlink.Handle
-	// generation is the expected nftables generation. If the kernel reports another, a different process has changed the rules.
+	// generation is the expected result of Config.Exempt.Generation. Any other result means that another process has changed the rules.
 	generation uint32
 }
 

@@ -23,6 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -46,6 +47,8 @@ type Config struct {
 	Address func() netip.Addr
 	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
+	// Exempt counts the pod network's transactions, so that starting a pod causes no check of the whole table. It may be nil.
+	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
 	// Report receives the reason when the rules can't be written, and spec.ServiceProxyReady when writing works again.
@@ -203,7 +206,7 @@ func (p *Proxy) audit() (err error) {
 	if p.presence == nil {
 		p.presence, _ = net.ListenUnixgram("unixgram", k.owner.socket())
 	}
-	generation, err := k.conn.Generation()
+	generation, err := p.cfg.Exempt.Generation(k.conn)
 	switch {
 	case err != nil:
 		return fmt.Errorf("read nftables: %w", err)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -234,6 +235,30 @@ func TestARestartWithTheSameServicesWritesNothing(t *testing.T) {
 	if after, err := next.kernel.conn.Generation(); after != before || before == 0 {
 		t.Errorf("generation %d became %d (%v)", before, after, err)
 	}
+}
+
+func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	c.set(service(clusterIP, c.c))
+	c.n1.stop()
+	p, podNet, pod := c.n1.model, c.n1.podNet, container.PodRef{UID: "0"}
+	p.cfg.Exempt = podNet.Transactions()
+	check(t, p.audit())
+	attach := func() error { return podNet.Attach(t.Context(), pod, c.a.path(), c.a.ip) }
+
+	// Only a check of the whole table can find this damage.
+	p.kernel.conn.FlushSet(p.kernel.sets[endpointsMap])
+	check(t, p.cfg.Exempt.Flush(p.kernel.conn))
+	check(t, errors.Join(podNet.Detach(pod), attach(), p.audit()))
+	if c.n1.ask("tcp", web).err == nil {
+		t.Fatal("restarting a pod caused a check of the whole table")
+	}
+
+	// Attaching the pod again changes no element. That must not cancel out a foreign transaction.
+	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
+	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
+	c.n1.mustReach(web, c.c)
 }
 
 func TestRepairsWhatOthersRemove(t *testing.T) {
