@@ -3,20 +3,21 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.opentelemetry.io/otel/metric"
 
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// metrics records probe results under the kubelet's metric names and labels. It is a native Prometheus collector because an
+// metrics records probe results under the kubelet's metric names and labels. It formats them itself, because an
 // OpenTelemetry meter can't delete the series of a removed probe (rule 13.1 of docs/probes.md). Each probe uses about 200 bytes.
 type metrics struct {
 	lag metric.Float64Histogram
@@ -44,18 +45,9 @@ type durations struct {
 // buckets are the kubelet's histogram bounds, in seconds.
 var buckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
-var (
-	totalDesc = prometheus.NewDesc("prober_probe_total", "Probe runs by type and result.",
-		[]string{"probe_type", "container", "pod", "namespace", "result", "pod_uid"}, nil)
-	durationDesc = prometheus.NewDesc("prober_probe_duration_seconds", "Duration of successful probe runs.",
-		[]string{"probe_type", "container", "pod", "namespace"}, nil)
-)
-
 func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	m := &metrics{pods: map[spec.ObjectName]*series{}}
-	if err := t.Registerer().Register(m); err != nil {
-		return nil, err
-	}
+	t.SetText(m.write)
 	var err error
 	m.lag, err = t.Meter("agent/prober").Float64Histogram("muster_prober_lag", metric.WithUnit("s"),
 		metric.WithDescription("Delay between the scheduled and the actual start of probe attempts."),
@@ -143,55 +135,88 @@ func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 // Lag records how late an attempt started.
 func (m *metrics) Lag(d time.Duration) { m.lag.Record(context.Background(), d.Seconds()) }
 
-// Describe implements prometheus.Collector.
-func (m *metrics) Describe(to chan<- *prometheus.Desc) {
-	to <- totalDesc
-	to <- durationDesc
+// podSeries is a copy of a probe's counters, with the name of its pod.
+type podSeries struct {
+	pod spec.ObjectName
+	series
 }
 
-// Collect implements prometheus.Collector. It copies the counters first, so that a slow scrape can't block probes.
-func (m *metrics) Collect(to chan<- prometheus.Metric) {
-	type counted struct {
-		pod spec.ObjectName
-		series
-	}
+// snapshot copies the counters, so that a slow scrape can't block probes. A shared histogram is merged into its first probe.
+func (m *metrics) snapshot() []podSeries {
 	m.mu.Lock()
-	all := make([]counted, 0, len(m.pods))
+	defer m.mu.Unlock()
+	all := make([]podSeries, 0, len(m.pods))
 	for pod, s := range m.pods {
 		for first := len(all); s != nil; s = s.next {
-			c := counted{pod, *s}
-			if i := slices.IndexFunc(all[first:], func(o counted) bool { return o.sharesHistogram(s) }); i >= 0 {
+			c := podSeries{pod, *s}
+			if i := slices.IndexFunc(all[first:], func(o podSeries) bool { return o.sharesHistogram(s) }); i >= 0 {
 				all[first+i].took.merge(&s.took)
 				c.took = durations{}
 			}
 			all = append(all, c)
 		}
 	}
-	m.mu.Unlock()
-	for i := range all {
-		c := &all[i]
-		kind := c.id.Kind.Title()
-		for r, n := range c.runs {
+	return all
+}
+
+// write implements telemetry.Text. The label values are validated names and UIDs, so they need no escaping.
+func (m *metrics) write(w io.Writer, openMetrics bool) {
+	all := m.snapshot()
+	if len(all) == 0 {
+		return
+	}
+	counter, les := "prober_probe_total", bucketLabels(openMetrics)
+	if openMetrics {
+		counter = "prober_probe"
+	}
+	var line []byte
+	sample := func(value uint64, parts ...string) {
+		line = line[:0]
+		for _, part := range parts {
+			line = append(line, part...)
+		}
+		line = append(strconv.AppendUint(append(line, "} "...), value, 10), '\n')
+		_, _ = w.Write(line)
+	}
+	labels := func(s *podSeries) string {
+		return `{container="` + s.id.Container + `",namespace="` + s.pod.Namespace + `",pod="` + s.pod.Name + `"`
+	}
+	fmt.Fprintf(w, "# HELP %s Probe runs by type and result.\n# TYPE %[1]s counter\n", counter)
+	for _, s := range all {
+		for r, n := range s.runs {
 			if n > 0 {
-				to <- prometheus.MustNewConstMetric(totalDesc, prometheus.CounterValue, float64(n),
-					kind, c.id.Container, c.pod.Name, c.pod.Namespace, resultLabels[r], c.id.PodUID)
+				sample(uint64(n), "prober_probe_total", labels(&s),
+					`,pod_uid="`, s.id.PodUID, `",probe_type="`, s.id.Kind.Title(), `",result="`, resultLabels[r], `"`)
 			}
 		}
-		below, sum := make(map[float64]uint64, len(buckets)), uint64(0)
-		for j := range buckets {
-			sum += uint64(c.took.buckets[j])
-			below[buckets[j]] = sum
+	}
+	const histogram = "prober_probe_duration_seconds"
+	fmt.Fprintf(w, "# HELP %s Duration of successful probe runs.\n# TYPE %[1]s histogram\n", histogram)
+	for _, s := range all {
+		if s.took == (durations{}) {
+			continue
 		}
-		if sum += uint64(c.took.buckets[len(buckets)]); sum > 0 {
-			to <- prometheus.MustNewConstHistogram(durationDesc, sum, c.took.sum.Seconds(), below,
-				kind, c.id.Container, c.pod.Name, c.pod.Namespace)
+		common, count := labels(&s)+`,probe_type="`+s.id.Kind.Title()+`"`, uint64(0)
+		for i, n := range s.took.buckets {
+			count += uint64(n)
+			sample(count, histogram+"_bucket", common, `,le="`, les[i], `"`)
 		}
+		fmt.Fprintf(w, "%s_sum%s} %g\n", histogram, common, s.took.sum.Seconds())
+		sample(count, histogram+"_count", common)
 	}
 }
 
-// handler serves only the probe metrics, like the kubelet's /metrics/probes.
-func (m *metrics) handler() http.Handler {
-	alone := prometheus.NewRegistry()
-	alone.MustRegister(m)
-	return promhttp.HandlerFor(alone, promhttp.HandlerOpts{EnableOpenMetrics: true, MaxRequestsInFlight: 8})
+// bucketLabels returns the values of the label le. OpenMetrics requires a decimal point in whole numbers.
+func bucketLabels(openMetrics bool) (les []string) {
+	for _, bound := range buckets {
+		decimals := -1
+		if openMetrics && bound == float64(int(bound)) {
+			decimals = 1
+		}
+		les = append(les, strconv.FormatFloat(bound, 'f', decimals, 64))
+	}
+	return append(les, "+Inf")
 }
+
+// handler serves only the probe metrics, like the kubelet's /metrics/probes.
+func (m *metrics) handler() http.Handler { return telemetry.Text(m.write).Handler() }

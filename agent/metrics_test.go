@@ -3,10 +3,15 @@ package agent
 import (
 	"fmt"
 	"log/slog"
+	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
@@ -84,6 +89,38 @@ func TestProbesAreCountedUnderTheKubeletsNamesForAsLongAsTheyLast(t *testing.T) 
 	}
 }
 
+func TestProbeMetricsAreFormattedLikeThoseOfTheClientLibrary(t *testing.T) {
+	m, _ := newTestMetrics(t)
+	id := spec.ProbeID{PodUID: "u1", Container: "c", Kind: spec.Startup}
+	m.Run(spec.ObjectName{Namespace: "default", Name: "web"}, id, spec.ResultSuccess, 30*time.Millisecond)
+	labels := prometheus.Labels{"container": "c", "namespace": "default", "pod": "web", "probe_type": "Startup"}
+	took := prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name: "prober_probe_duration_seconds", Help: "Duration of successful probe runs.", ConstLabels: labels,
+	})
+	labels["pod_uid"], labels["result"] = "u1", "successful"
+	runs := prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "prober_probe_total", Help: "Probe runs by type and result.", ConstLabels: labels,
+	})
+	took.Observe(0.03)
+	runs.Inc()
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(took, runs)
+	library := promhttp.HandlerFor(registry, promhttp.HandlerOpts{EnableOpenMetrics: true})
+	scrape := func(h http.Handler, accept string) []string {
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
+		r.Header.Set("Accept", accept)
+		h.ServeHTTP(w, r)
+		return slices.Sorted(strings.Lines(strings.ReplaceAll(w.Body.String(), " 1.0\n", " 1\n")))
+	}
+	const text, openMetrics = "text/plain", "application/openmetrics-text;version=1.0.0"
+	const protobuf = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited"
+	for accept, format := range map[string]string{text: text, openMetrics: openMetrics, protobuf: text} {
+		if got, want := scrape(m.handler(), accept), scrape(library, format); !slices.Equal(got, want) {
+			t.Errorf("%s: got\n%s\nwant\n%s", accept, got, want)
+		}
+	}
+}
+
 func BenchmarkARunIsCounted(b *testing.B) {
 	m, _ := newTestMetrics(b)
 	pod, id := spec.ObjectName{Namespace: "default", Name: "web"}, spec.ProbeID{PodUID: "u1", Container: "c", Kind: spec.Readiness}
@@ -93,7 +130,7 @@ func BenchmarkARunIsCounted(b *testing.B) {
 	}
 }
 
-// BenchmarkScrape measures a compressed scrape of an agent that has 30 pods with two probes each.
+// BenchmarkScrape measures a compressed scrape of an agent that has 30 pods with three probes each.
 func BenchmarkScrape(b *testing.B) {
 	m, all := newTestMetrics(b)
 	if err := all.ObserveServer(&identity.Holder{}, b.TempDir()); err != nil {
@@ -102,7 +139,7 @@ func BenchmarkScrape(b *testing.B) {
 	m.Lag(time.Millisecond)
 	for i := range 30 {
 		pod := spec.ObjectName{Namespace: "production", Name: fmt.Sprintf("checkout-6d4cf56db6-%05d", i)}
-		for _, kind := range []spec.ProbeKind{spec.Liveness, spec.Readiness} {
+		for _, kind := range []spec.ProbeKind{spec.Startup, spec.Liveness, spec.Readiness} {
 			m.Run(pod, spec.ProbeID{PodUID: fmt.Sprintf("%036d", i), Container: "main", Kind: kind}, spec.ResultSuccess, time.Millisecond)
 		}
 	}

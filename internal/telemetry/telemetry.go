@@ -14,10 +14,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/klauspost/compress/gzhttp"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/spf13/pflag"
 	otelprom "go.opentelemetry.io/otel/exporters/prometheus"
 	"go.opentelemetry.io/otel/metric"
@@ -62,6 +60,7 @@ type Metrics struct {
 	provider *sdk.MeterProvider
 	registry *prometheus.Registry
 	version  string
+	text     Text
 }
 
 // NewMetrics returns the metrics of a server. service is "coordinator" or "agent", and instance is the server's name. The metrics
@@ -97,15 +96,11 @@ func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, 
 // Meter returns the meter for the named package.
 func (m *Metrics) Meter(name string) metric.Meter { return m.provider.Meter(name) }
 
-// Registerer returns the registry for native Prometheus collectors. Their metrics are not exported by OTLP.
-func (m *Metrics) Registerer() prometheus.Registerer { return m.registry }
+// SetText adds preformatted metrics, which are not exported by OTLP. Call it before Handler.
+func (m *Metrics) SetText(text Text) { m.text = text }
 
 // Handler serves the metrics in the Prometheus or OpenMetrics format.
-func (m *Metrics) Handler() http.Handler {
-	// gzhttp needs much less CPU time than the standard library's gzip, which promhttp would use.
-	opts := promhttp.HandlerOpts{EnableOpenMetrics: true, MaxRequestsInFlight: 8, DisableCompression: true}
-	return gzhttp.GzipHandler(promhttp.HandlerFor(m.registry, opts))
-}
+func (m *Metrics) Handler() http.Handler { return scrapeHandler(m.registry, m.text) }
 
 // Shutdown exports the metrics one last time if OTLP is on. Later measurements are lost.
 func (m *Metrics) Shutdown(ctx context.Context) error {
