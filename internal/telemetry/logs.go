@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"go.opentelemetry.io/contrib/bridges/otelslog"
 	"go.opentelemetry.io/otel/exporters/otlp/otlplog/otlploggrpc"
@@ -36,7 +37,35 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	processor := levelFilter{sdklog.NewBatchProcessor(exporter), local}
 	provider := sdklog.NewLoggerProvider(sdklog.WithProcessor(processor), sdklog.WithResource(res))
 	remote := otelslog.NewHandler("muster", otelslog.WithLoggerProvider(provider))
-	return slog.New(slog.NewMultiHandler(local.Handler(), remote)), func() { Shutdown(local, provider) }, nil
+	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
+}
+
+// textValues converts values of custom types to strings, as the local log does. The OpenTelemetry bridge would export named
+// strings and integers as "unhandled", and would ignore the String methods of pointers.
+type textValues struct{ slog.Handler }
+
+func (h textValues) Handle(ctx context.Context, r slog.Record) error {
+	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	out.AddAttrs(formatValues(slices.Collect(r.Attrs))...)
+	return h.Handler.Handle(ctx, out)
+}
+
+func (h textValues) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return textValues{h.Handler.WithAttrs(formatValues(attrs))}
+}
+
+func (h textValues) WithGroup(name string) slog.Handler { return textValues{h.Handler.WithGroup(name)} }
+
+func formatValues(attrs []slog.Attr) (out []slog.Attr) {
+	for _, a := range attrs {
+		if a.Value = a.Value.Resolve(); a.Value.Kind() == slog.KindGroup {
+			a.Value = slog.GroupValue(formatValues(a.Value.Group())...)
+		} else if a.Value.Kind() == slog.KindAny && a.Value.Any() != nil {
+			a.Value = slog.StringValue(fmt.Sprintf("%+v", a.Value.Any()))
+		}
+		out = append(out, a)
+	}
+	return out
 }
 
 // levelFilter applies the level of the local log to exported records.

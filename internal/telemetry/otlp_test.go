@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"strings"
 	"sync"
@@ -83,8 +84,12 @@ func TestAllSignalsAreExportedOverBothProtocols(t *testing.T) {
 				t.Fatal(err)
 			}
 			log.Debug("hidden")
-			log.Info("shown")
+			type verdict string
+			log.With("verdict", verdict("Lost")).Info("shown", "month", time.May, slog.Group("", "url", &url.URL{Path: "/a"}))
 			flush()
+			if got := c.Log("shown"); got["verdict"] != "Lost" || got["month"] != "May" || got["url"] != "/a" {
+				t.Errorf("want values formatted as in the local log, got %v", got)
+			}
 			if c.Log("hidden") != nil || !strings.Contains(local.String(), "shown") {
 				t.Errorf("want no exported debug record and a complete local log, got %v and %q", c.Log("hidden"), local.String())
 			}

@@ -94,7 +94,7 @@ func (c *Collector) Metric(name string) map[string]string {
 	return c.metrics[name]
 }
 
-// Log returns the resource attributes of the log record with the given message, or nil if it was not received.
+// Log returns the string attributes of the log record with the given message and of its resource, or nil if it was not received.
 func (c *Collector) Log(message string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,7 +201,7 @@ func (s logs) Export(_ context.Context, req *logscollector.ExportLogsServiceRequ
 	for _, r := range req.GetResourceLogs() {
 		for _, scope := range r.GetScopeLogs() {
 			for _, record := range scope.GetLogRecords() {
-				s.c.logs[record.GetBody().GetStringValue()] = named(r.GetResource())
+				s.c.logs[record.GetBody().GetStringValue()] = texts(append(record.GetAttributes(), r.GetResource().GetAttributes()...))
 			}
 		}
 	}
