@@ -8,8 +8,11 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 const (
@@ -26,16 +29,20 @@ type tokenCache struct {
 	review   func(ctx context.Context, token string) error
 	accepted *lru.Cache[[sha256.Size]byte, time.Time]
 	// unknown rate-limits the validation of uncached tokens, so that unauthenticated peers can't overload the coordinator.
+	// The rate is low, because a peer can use every agent, and each review costs a TLS handshake.
 	unknown *rate.Limiter
 }
 
 func newTokenCache(review func(context.Context, string) error) *tokenCache {
 	accepted, _ := lru.New[[sha256.Size]byte, time.Time](maxCachedTokens) // fails only for a size below 1
-	return &tokenCache{review: review, accepted: accepted, unknown: rate.NewLimiter(1, 5)}
+	return &tokenCache{review: review, accepted: accepted, unknown: rate.NewLimiter(rate.Every(5*time.Second), 8)}
 }
 
 // check returns nil if token is a valid viewer token.
 func (c *tokenCache) check(ctx context.Context, token string) error {
+	if _, err := identity.ParseToken(token); err != nil {
+		return err
+	}
 	key := sha256.Sum256([]byte(token))
 	reviewed, known := c.accepted.Get(key)
 	if known && time.Since(reviewed) < tokenCacheTTL {
@@ -48,6 +55,8 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	err := c.review(ctx, token)
 	if err == nil {
 		c.accepted.Add(key, time.Now())
+	} else if code := status.Code(err); known && (code == codes.Unavailable || code == codes.DeadlineExceeded) {
+		c.accepted.Add(key, reviewed) // still expired, but exempt from the rate limit when the coordinator returns
 	}
 	return err
 }

@@ -2,9 +2,11 @@ package agent
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"net/netip"
 	"strconv"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,16 +17,24 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
+func tokenWithID(id string) string {
+	secret := base64.RawURLEncoding.EncodeToString(make([]byte, identity.SecretBytes))
+	return "muster:v1:" + strings.Repeat("0", 64) + ":" + id + ":" + secret
+}
+
 func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reviews, valid := 0, "good"
+		reviews, valid := 0, tokenWithID("good")
 		c := newTokenCache(func(_ context.Context, token string) error {
 			if reviews++; token != valid {
 				return errors.New("unknown")
 			}
 			return nil
 		})
-		accepts := func(token string) bool { return c.check(t.Context(), token) == nil }
+		accepts := func(id string) bool { return c.check(t.Context(), tokenWithID(id)) == nil }
+		if accepts("mal:formed") || reviews != 0 {
+			t.Fatal("want a malformed token refused without a review")
+		}
 		for range 3 {
 			if !accepts("good") || reviews != 1 {
 				t.Fatalf("want the token accepted with one review, got %d reviews", reviews)
@@ -42,6 +52,20 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 		valid = ""
 		if time.Sleep(tokenCacheTTL); accepts("good") {
 			t.Error("a revoked token is still accepted")
+		}
+	})
+}
+
+func TestKnownTokenRecoversFromAnOutageDuringAFlood(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var result error
+		c := newTokenCache(func(context.Context, string) error { return result })
+		for _, result = range []error{nil, status.Error(codes.Unavailable, "down"), nil} {
+			if err := c.check(t.Context(), tokenWithID("good")); !errors.Is(err, result) {
+				t.Fatalf("got %v, want %v", err, result)
+			}
+			time.Sleep(tokenCacheTTL)
+			c.unknown.AllowN(time.Now(), int(c.unknown.Tokens())) // other peers use up the rate limit
 		}
 	})
 }
