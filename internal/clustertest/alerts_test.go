@@ -58,7 +58,8 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred", "SnapshotTooOld")
 	for command, want := range map[string]string{
 		"status": `CrashLooping, .*Ready, .*1 Unreachable, \d Unschedulable`, "get pod database": `0/1 +Unreachable`,
-		"why database": "fits on no other node: .*nodeSelector", "describe node node-2": `(?s)Member: +dead.*Requested: +cpu 500m`,
+		"get pod trainer": "Pending,Unschedulable",
+		"why database":    "fits on no other node: .*nodeSelector", "describe node node-2": `(?s)Member: +dead.*Requested: +cpu 500m`,
 	} {
 		c.Eventually(30*time.Second, "muster "+command+" shows "+want, func() bool {
 			return regexp.MustCompile(want).MatchString(c.Muster(strings.Fields(command)...))

@@ -97,6 +97,10 @@ func PodStatus(p *musterv1.Pod) string {
 		word = "Pending" // containers are only created after the pod has a node
 	}
 	for _, c := range p.GetStatus().GetConditions() {
+		// A new pod also has this reason until the scheduler has processed it.
+		if c.GetReason() == "Unschedulable" && word == "Pending" && time.Since(p.GetMeta().GetCreateTime().AsTime()) > 2*time.Second {
+			word = "Pending,Unschedulable"
+		}
 		if c.GetReason() == "NodeUnreachable" {
 			word = "Unreachable" // the containers' last reported state may be out of date
 		}

@@ -202,6 +202,18 @@ func TestClientConfigPrecedence(t *testing.T) {
 	}
 }
 
+// Root renews the files in a directory that belongs to Prometheus' user.
+func TestConfigExportDoesNotFollowLinksOutOfTheDirectory(t *testing.T) {
+	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "passwd")
+	if err := os.Symlink(outside, filepath.Join(dir, "key.pem")); err != nil {
+		t.Fatal(err)
+	}
+	a := newShell(t, newFake()).run("config", "export", dir)
+	if _, err := os.Stat(outside); err == nil || a.status != 1 {
+		t.Errorf("the link was followed: %+v", a)
+	}
+}
+
 func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 	s := newShell(t, newFake())
 	if out := s.ok("config", "view"); strings.Contains(out, "PRIVATE KEY") || !strings.Contains(out, "BEGIN CERTIFICATE") {
@@ -345,6 +357,10 @@ func TestAgesHaveTwoUnitsAtMost(t *testing.T) {
 }
 
 func TestPodStatusColumn(t *testing.T) {
+	unscheduled := func(p *musterv1.Pod, age time.Duration) {
+		p.Node, p.Status.Phase = "", musterv1.PodPhase_POD_PHASE_PENDING
+		p.Status.Conditions[0].Reason, p.Meta.CreateTime = "Unschedulable", timestamppb.New(time.Now().Add(-age))
+	}
 	waiting := func(r string) *musterv1.ContainerState {
 		return &musterv1.ContainerState{State: &musterv1.ContainerState_Waiting{Waiting: &musterv1.ContainerWaiting{Reason: r}}}
 	}
@@ -354,9 +370,10 @@ func TestPodStatusColumn(t *testing.T) {
 		}
 	}
 	for want, change := range map[string]func(*musterv1.Pod){
-		"Running": func(*musterv1.Pod) {},
+		"Running":               func(*musterv1.Pod) {},
+		"Pending,Unschedulable": func(p *musterv1.Pod) { unscheduled(p, time.Minute) },
 		"Pending": func(p *musterv1.Pod) {
-			p.Node, p.Status.Phase = "", musterv1.PodPhase_POD_PHASE_PENDING
+			unscheduled(p, 0)
 			p.Status.Containers[0].State = waiting("ContainerCreating")
 		},
 		"ContainerCreating": func(p *musterv1.Pod) {

@@ -153,13 +153,16 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+	// The directory may belong to another user, such as Prometheus, whose symbolic links must not redirect the writes.
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
 	for _, f := range []struct{ name, text string }{{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}} {
-		path := filepath.Join(dir, f.name)
-		if err := os.WriteFile(path, []byte(f.text), 0o600); err != nil {
-			return err
-		}
-		if err := os.Chmod(path, 0o600); err != nil { // WriteFile keeps the mode of an existing file
-			return err
+		// WriteFile keeps the owner and the mode of an existing file.
+		if err := cmp.Or(root.WriteFile(f.name, []byte(f.text), 0o600), root.Chmod(f.name, 0o600)); err != nil {
+			return fmt.Errorf("export to %s: %w", dir, err)
 		}
 	}
 	fmt.Fprintf(o.env.Stdout, "grpcurl -cacert %s -cert %s -key %s %s list\n",
