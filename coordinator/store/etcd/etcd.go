@@ -526,6 +526,15 @@ func (s *Store) Writable(ctx context.Context) error {
 	return nil
 }
 
+// UsedBytes returns how much of its quota an embedded store uses. Free pages don't count, because etcd reuses them, unless the
+// store has already become read-only.
+func (s *Store) UsedBytes() int64 {
+	if len(s.server.Server.Alarms()) > 0 {
+		return s.server.Server.Backend().Size()
+	}
+	return s.server.Server.Backend().SizeInUse()
+}
+
 // Reclaim frees space in a full embedded store after records were deleted. It compacts the history, defragments the database and
 // clears the alarm. Requests block during the defragmentation, and watchers must list again. Reclaim fails for an external etcd.
 func (s *Store) Reclaim(ctx context.Context) error {

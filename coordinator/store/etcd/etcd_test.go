@@ -130,6 +130,31 @@ func TestRecordsOutliveTheProcess(t *testing.T) {
 	}
 }
 
+func TestUsedBytesFallAfterCompaction(t *testing.T) {
+	s := open(t, t.TempDir(), minQuota)
+	put := func(size int) int64 {
+		key := store.Key{Family: store.Config, Name: "a"}
+		revision, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key, Value: &spec.Blob{Data: make([]byte, size)}}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.server.Server.Backend().ForceCommit()
+		return revision
+	}
+	for range 4 {
+		put(512 << 10)
+	}
+	before := s.UsedBytes()
+	if _, err := s.client.Compact(t.Context(), put(1)); err != nil {
+		t.Fatal(err)
+	}
+	for start := time.Now(); s.UsedBytes() >= before/2; put(1) { // later commits release the pages
+		if time.Since(start) > 20*time.Second {
+			t.Fatalf("the store uses %d bytes, and used %d before", s.UsedBytes(), before)
+		}
+	}
+}
+
 func TestAFullStoreStillReadsAndDeletes(t *testing.T) {
 	s := open(t, t.TempDir(), minQuota)
 	key := func(i int) store.Key { return store.Key{Family: store.Config, Name: fmt.Sprint(i)} }
