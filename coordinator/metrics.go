@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -21,7 +20,7 @@ func (r *run) registerMetrics() error {
 		"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
 		"muster_restart_guard_held":             "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
 		"muster_ca_not_after_timestamp_seconds": "Unix time at which the cluster's CA expires.",
-		"muster_store_size_bytes":               "Size of the embedded etcd's database file.",
+		"muster_store_size_bytes":               "Space in use in the embedded etcd's database.",
 		"muster_store_quota_bytes":              "Size at which the embedded etcd becomes read-only.",
 	}, func(report telemetry.Report) {
 		report("muster_failover_frozen", telemetry.Bool(r.leader.Frozen() != ""))
@@ -30,7 +29,7 @@ func (r *run) registerMetrics() error {
 		report("muster_restart_guard_held", float64(pods), "kind", "pods")
 		report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
 		if r.cfg.Etcd == nil {
-			report("muster_store_size_bytes", float64(etcd.Size(filepath.Join(r.dir.Path(), "etcd"))))
+			report("muster_store_size_bytes", float64(r.db.UsedBytes()))
 			report("muster_store_quota_bytes", etcd.DefaultQuota)
 		}
 	})

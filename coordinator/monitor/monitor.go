@@ -27,6 +27,7 @@ var help = telemetry.Help{
 	"muster_node_disk_pressure":            "1 if the node can't start pods because its data directory is full or not writable.",
 	"muster_node_allocatable":              "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
 	"muster_node_requested":                "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
+	"muster_free_capacity":                 "Unrequested capacity of the nodes that accept pods: cpu in cores, memory in bytes, and pods.",
 	"muster_pods":                          "Pods by phase.",
 	"muster_pods_by_state":                 "Pods by state, as in muster status.",
 	"muster_pod_unhealthy":                 "1 for each pod that is neither ready nor finished. The number of series per state is limited.",
@@ -84,18 +85,26 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 			requested[p.Node()] = resources{sum.milliCPU + r.MilliCPU, sum.memory + r.MemoryBytes, sum.pods + 1}
 		}
 	}
-	reportEach := func(name, node string, r resources) {
-		report(name, float64(r.milliCPU)/1000, "node", node, "resource", "cpu")
-		report(name, float64(r.memory), "node", node, "resource", "memory")
-		report(name, float64(r.pods), "node", node, "resource", "pods")
+	reportEach := func(name string, r resources, labels ...string) {
+		report(name, float64(r.milliCPU)/1000, append(labels, "resource", "cpu")...)
+		report(name, float64(r.memory), append(labels, "resource", "memory")...)
+		report(name, float64(r.pods), append(labels, "resource", "pods")...)
 	}
+	var free resources
 	for _, n := range nodes {
-		if n.Info != nil {
-			a := n.Info.Allocatable
-			reportEach("muster_node_allocatable", n.Name, resources{a.MilliCPU, a.MemoryBytes, int64(n.Info.MaxPods)})
-			reportEach("muster_node_requested", n.Name, requested[n.Name])
+		if n.Info == nil {
+			continue
+		}
+		total, used := resources{n.Info.Allocatable.MilliCPU, n.Info.Allocatable.MemoryBytes, int64(n.Info.MaxPods)}, requested[n.Name]
+		reportEach("muster_node_allocatable", total, "node", n.Name)
+		reportEach("muster_node_requested", used, "node", n.Name)
+		if n.Verdict() == spec.VerdictReady && n.Info.CannotStart == "" && (n.User == nil || !n.User.Unschedulable) {
+			free.milliCPU += max(0, total.milliCPU-used.milliCPU)
+			free.memory += max(0, total.memory-used.memory)
+			free.pods += max(0, total.pods-used.pods)
 		}
 	}
+	reportEach("muster_free_capacity", free)
 }
 
 func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {

@@ -99,6 +99,8 @@ func TestMetricsDistinguishBrokenPods(t *testing.T) {
 	c := newCluster(t)
 	c.addNode("n1", spec.VerdictReady)
 	c.addNode("n2", spec.VerdictLost)
+	c.addNode("cordoned", spec.VerdictReady)
+	c.put(store.Nodes, "", "cordoned", &spec.Node{Unschedulable: true})
 	c.addPod("good", "n1", ready)
 	c.addPod("crash", "n1", crashing)
 	c.addPod("init", "n1", &spec.PodStatus{Phase: spec.PhasePending, InitContainers: backOff})
@@ -115,6 +117,7 @@ func TestMetricsDistinguishBrokenPods(t *testing.T) {
 		`pod="unready",state="NotReady"`: 1, `pod="moved",state="Starting"`: 1, `pod="lost",state="Unreachable"`: 1,
 		`pod="unbound",state="Unschedulable"`: 1, `muster_pod_restarts_total{namespace="shop",pod="init"} 3`: 1,
 		`muster_node_requested{node="n1",resource="cpu"} 1.25`: 1, `muster_node_allocatable{node="n1",resource="cpu"} 8`: 1,
+		`muster_free_capacity{resource="cpu"} 6.75`: 1, `muster_free_capacity{resource="pods"} 105`: 1,
 		`muster_failovers_in_progress{stage="waiting"} 1`: 1, `muster_failovers_in_progress{stage="starting"} 1`: 1,
 		`desired{deployment="web",namespace="shop"} 3`: 1, `available{deployment="web",namespace="shop"} 2`: 1,
 	})

@@ -14,6 +14,8 @@ tests:
       - {series: 'up{job="muster-coordinator", instance="active"}', values: 1x41}
       - {series: 'up{job="muster-coordinator", instance="standby"}', values: 0x41}
       - {series: 'muster_pod_unhealthy{pod="crashed-once", state="CrashLooping"}', values: _x10 1 stale}
+      - {series: 'muster_nodes{verdict="Ready"}', values: 1x41}
+      - {series: 'up{job="muster-agent"}', values: 1x20 stale}
     promql_expr_test:
       - expr: max_over_time(ALERTS{alertstate="firing"}[25m])
         eval_time: 25m
@@ -24,3 +26,4 @@ tests:
           - {labels: '{alertname="MusterStoreAlmostFull"}', value: 1}
           - {labels: '{alertname="MusterCAExpiring"}', value: 1}
           - {labels: '{alertname="MusterProbesLate"}', value: 1}
+          - {labels: '{alertname="MusterAgentsNotDiscovered"}', value: 1}

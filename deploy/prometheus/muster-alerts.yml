@@ -94,6 +94,16 @@ groups:
           description: "Prometheus cannot scrape the agent of node {{ $labels.node }}."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentdown
 
+      - alert: MusterAgentsNotDiscovered
+        expr: sum(muster_nodes) > 0 unless on () up{job="muster-agent"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus has not discovered any agent.
+          description: "The disks, certificates and probes of {{ $value }} node(s) are not monitored."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentsnotdiscovered
+
       - alert: MusterNodeLost
         expr: muster_node_status{verdict="Lost"}
         for: 1m
