@@ -193,7 +193,7 @@ func (g Group) Unlimit(children ...string) error {
 		children, err = childNames(dir)
 	}
 	for _, name := range append([]string{"."}, children...) {
-		if limit, _ := os.ReadFile(filepath.Join(dir, name, file)); strings.HasPrefix(string(limit), none) {
+		if limit, _ := readFile(filepath.Join(dir, name, file), make([]byte, 64)); strings.HasPrefix(string(limit), none) {
 			continue // a write is expensive: the kernel checks the limits of all cgroups on the machine
 		}
 		if failed := write(filepath.Join(dir, name), file, none); !isGone(failed) {

@@ -293,26 +293,33 @@ func makePath(path string, isDir bool, links int) error {
 	// The path is not cleaned, since ".." after a link is the parent of the link's target.
 	path = strings.TrimRight(path, "/")
 	parent, _ := filepath.Split(path)
-	if err := makePath(parent, true, links); err != nil {
+	err := createEmpty(path, isDir)
+	if errors.Is(err, unix.ENOENT) {
+		if err := makePath(parent, true, links); err != nil {
+			return err
+		}
+		err = createEmpty(path, isDir)
+	}
+	if !errors.Is(err, unix.EEXIST) {
 		return err
 	}
-	target, err := os.Readlink(path)
-	switch {
-	case err == nil && links == 0:
-		err = unix.ELOOP
-	case err == nil && filepath.IsAbs(target):
+	switch target, err := os.Readlink(path); {
+	case err != nil:
+		return nil // the path exists now, and is not a dangling link
+	case links == 0:
+		return os.NewSyscallError("create "+path, unix.ELOOP)
+	case filepath.IsAbs(target):
 		return makePath(target, isDir, links-1)
-	case err == nil:
-		return makePath(parent+target, isDir, links-1)
-	case isDir:
-		err = unix.Mkdir(path, 0o755)
 	default:
-		err = unix.Mknod(path, unix.S_IFREG|0o644, 0)
+		return makePath(parent+target, isDir, links-1)
 	}
-	if errors.Is(err, unix.EEXIST) {
-		return nil
+}
+
+func createEmpty(path string, isDir bool) error {
+	if isDir {
+		return os.NewSyscallError("create "+path, unix.Mkdir(path, 0o755))
 	}
-	return os.NewSyscallError("create "+path, err)
+	return os.NewSyscallError("create "+path, unix.Mknod(path, unix.S_IFREG|0o644, 0))
 }
 
 // tryImage tests whether this machine can run images by mounting an empty image in dir. It prints the error, if any. It runs in

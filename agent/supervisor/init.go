@@ -83,9 +83,29 @@ func newInitState(server *program, maps string) (*initState, error) {
 		events: [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
-	copy(s.garbage[:], anonymousRanges(maps))
+	ranges := anonymousRanges(maps)
+	if !isDynamic(maps) { // glibc keeps thread data in these mappings, and the kernel writes to it
+		ranges = excludeFromFork(ranges, address(server))
+	}
+	copy(s.garbage[:], ranges)
 	return s, nil
 }
+
+// excludeFromFork keeps the init from inheriting the ranges far above the Go heap, and returns the others. The excluded ranges are
+// the allocator's metadata, whose sparse page tables are slow to copy. heap is any address in the heap.
+func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
+	const maxHeap = 1 << 30
+	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
+		if r[0] < heap+maxHeap {
+			return false
+		}
+		_, errno := raw(unix.SYS_MADVISE, r[0], r[1]-r[0], unix.MADV_DONTFORK, 0, 0)
+		return errno == 0
+	})
+}
+
+// isDynamic reports whether /proc/self/maps shows a dynamic loader, as in a build with cgo.
+func isDynamic(maps string) bool { return strings.Contains(maps, "/ld-") }
 
 // anonymousRanges returns the writable, unnamed mappings. This excludes the main stack, which contains the command line.
 func anonymousRanges(maps string) (all [][2]uintptr) {

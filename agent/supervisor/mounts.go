@@ -211,6 +211,11 @@ func resolveTarget(path string, all []Mount, cache map[string]string) string {
 
 // cloneTree returns a descriptor of a detached, recursive bind mount of m's source.
 func cloneTree(m *Mount) (int, error) {
+	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_RECURSIVE
+	if m.Within == "" && m.SubPath == "" {
+		tree, err := unix.OpenTree(unix.AT_FDCWD, m.Source, flags)
+		return tree, os.NewSyscallError("open "+m.Source, err)
+	}
 	fd, err := openSource(m)
 	if err != nil {
 		return -1, errors.New("open " + m.Source + ": " + err.Error())
@@ -224,12 +229,8 @@ func cloneTree(m *Mount) (int, error) {
 		defer unix.Close(sub)
 		fd = sub
 	}
-	flags := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_EMPTY_PATH | unix.AT_RECURSIVE)
-	copied, err := unix.OpenTree(fd, "", flags)
-	if err != nil {
-		return -1, os.NewSyscallError("open_tree", err)
-	}
-	return copied, nil
+	tree, err := unix.OpenTree(fd, "", flags|unix.AT_EMPTY_PATH)
+	return tree, os.NewSyscallError("open_tree", err)
 }
 
 func openSource(m *Mount) (int, error) {

@@ -267,7 +267,7 @@ func openProgram(argv []string, maps string, inImage bool) (p *program, err erro
 	p = &program{argv: argv, env: os.Environ()}
 	p.inherit(initCtlFD)
 	p.inherit(initConfFD)
-	if p.fd, err = unix.Open(selfExe, unix.O_PATH|unix.O_CLOEXEC, 0); err != nil || !inImage || !strings.Contains(maps, "/ld-") {
+	if p.fd, err = unix.Open(selfExe, unix.O_PATH|unix.O_CLOEXEC, 0); err != nil || !inImage || !isDynamic(maps) {
 		return p, err
 	}
 	var preload []string
