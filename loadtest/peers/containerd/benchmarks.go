@@ -18,6 +18,8 @@ import (
 const (
 	// repeats is the number of pods or containers in one sample.
 	repeats = 20
+	// largePods is the number of pods with many containers in one sample. muster runs one in 0.2 s, which is too short to measure well.
+	largePods = 4
 	// settle is the time allowed for a runtime's background work, such as garbage collection.
 	settle = 500 * time.Millisecond
 	// jobTimeout stops a job that hangs.
@@ -188,8 +190,8 @@ func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 // and the difference includes that work.
 func (b *bench) measureContainer(ctx context.Context) error {
 	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
-	killCPU, killElapsed, killErr := b.cost(1, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
-	exitCPU, _, exitErr := b.cost(1, func() error { return b.runPod(ctx, repeats, b.runToExit) })
+	killCPU, killElapsed, killErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
+	exitCPU, _, exitErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runToExit) })
 	b.report("a pod with one container: CPU, ms", podCPU)
 	b.report("one more container, stopped: CPU, ms", (killCPU-podCPU)/repeats)
 	b.report("one more container, stopped: elapsed, ms", (killElapsed-podElapsed)/repeats)

@@ -145,7 +145,10 @@ func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 	if err != nil {
 		return nil, err
 	}
-	const script = `mount -t proc proc /proc && mount -t tmpfs tmpfs /run && "$@"; exit $?`
+	script := `mount -t proc proc /proc && mount -t tmpfs tmpfs /run && "$@"; exit $?`
+	if j.Runtime == "muster" { // a real agent has a timer slack of 1 ms, see decision 13
+		script = "echo 1000000 >/proc/self/timerslack_ns && " + script
+	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", self, jobCommand, string(arg))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}
 	cmd.Stderr = os.Stderr
