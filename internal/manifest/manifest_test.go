@@ -355,8 +355,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 					convert := func(fill func(reflect.Value)) (any, []spec.FieldError) {
 						v := reflect.New(c.schema)
 						fill(v.Elem())
-						if e, ok := reflect.TypeAssert[*corev1.Endpoints](v); ok &&
-							len(e.Subsets) > 0 { //nolint:staticcheck // deprecated, but manifests use it
+						e, ok := reflect.TypeAssert[*corev1.Endpoints](v) //nolint:staticcheck // deprecated, but manifests use it
+						if ok && len(e.Subsets) > 0 {
 							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are stored with each address
 						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})

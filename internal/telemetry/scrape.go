@@ -37,7 +37,7 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
-		format := expfmt.NegotiateIncludingOpenMetrics(r.Header)
+		format := expfmt.NegotiateAccept(r.Header, expfmt.DefaultOpenMetricsAcceptedFormats()...)
 		openMetrics := format.FormatType() == expfmt.TypeOpenMetrics
 		if text != nil && !openMetrics {
 			format = expfmt.NewFormat(expfmt.TypeTextPlain) // the client may have preferred protobuf
