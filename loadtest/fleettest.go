@@ -15,20 +15,20 @@ const (
 	MaxFleetProbes = 1_000_000
 )
 
-// FleetResult is the result of a fleet test. Its JSON form always has the same keys. Steady-state figures are medians over the
-// runs. Churn and restart are measured once.
+// FleetResult is the result of a fleet test. Its JSON form always has the same keys. The steady state can be measured several
+// times, and the result contains the medians. The churn phase and the coordinator restart are measured only once.
 type FleetResult struct {
 	*IngestResult
-	// Writes is the rate of store transactions in the steady state. It should be 0, unless other clients use the coordinator.
-	// CPUCores is the same as Busy.
+	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
+	// coordinator. CPUCores is a copy of IngestResult.Busy.
 	Writes   float64  `json:"etcd_writes_per_second"`
 	CPUCores *float64 `json:"cpu_cores"`
 	// Gossip is always false, because simulated agents don't gossip.
 	Gossip bool `json:"gossip"`
 	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
-	// LastAck is the time from the coordinator's kill until the last agent's lease was acknowledged again. LastAck and Restart
-	// are nil if the test ended early or the coordinator is external.
+	// LastAck is the time from killing the coordinator until the last agent's lease was acknowledged again. LastAck and Restart
+	// are nil if the test ended early or did not start the coordinator itself.
 	LastAck *float64       `json:"last_ack_after_restart_ms"`
 	Churn   *ChurnResult   `json:"churn"`
 	Restart *RestartResult `json:"restart"`
@@ -46,8 +46,9 @@ type ChurnResult struct {
 	CPUCores        *float64        `json:"cpu_cores"`
 	RSS             *int64          `json:"rss_bytes"`
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// The phase ends with a Deployment rollout and the loss of some nodes. RolloutTime lasts until all new pods are ready.
-	// MoveTime lasts until all pods of the lost nodes are reassigned. Both are nil for an external coordinator.
+	// The churn phase ends with a Deployment rollout and the loss of some nodes. RolloutTime is the time until all new pods were
+	// ready. MoveTime is the time until all pods of the lost nodes were reassigned. Both times are nil for an external
+	// coordinator.
 	RolloutPods int      `json:"rollout_pods"`
 	RolloutTime *float64 `json:"rollout_ms"`
 	Lost        int      `json:"nodes_lost"`
@@ -59,8 +60,8 @@ type ChurnResult struct {
 type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
-	// CorrectAfter is the time until GetStatus reported all verdicts correctly, or nil if it never did. LastVerdict is the time
-	// until a watcher of all probes had received them.
+	// CorrectAfter is the time until GetStatus reported all verdicts correctly, or nil if that never happened. LastVerdict is the
+	// time until a client that watches the probes had received all verdicts.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
 	LastVerdict  float64  `json:"last_verdict_after_ms"`
 	// These fields count the problems during the recovery:
@@ -74,13 +75,14 @@ type RestartResult struct {
 	Missing      int `json:"missing_verdicts"`
 	Flips        int `json:"verdict_flips"`
 	NodeFlips    int `json:"node_flips"`
-	// NodeCauses breaks NodeFlips down by verdict and cause. It is nil if there are none.
+	// NodeCauses counts the same node updates as NodeFlips, grouped by verdict and cause. It is nil if NodeFlips is 0.
 	NodeCauses map[string]int `json:"node_causes"`
 	// Watches is the number of times that the probe watch was opened.
 	Watches int `json:"watches"`
 }
 
-// FleetTest extends IngestTest with churn and a coordinator restart. It can be run only once.
+// FleetTest adds two phases to IngestTest: churn, which replaces pods and cuts connections, and a coordinator restart. It can be
+// run only once.
 type FleetTest struct{ *IngestTest }
 
 // NewFleet validates cfg and returns the test. It allows more agents and probes than NewIngest.

@@ -23,61 +23,67 @@ const (
 	MaxAgentPods    = 1000
 	MaxAllProbes    = 100_000
 	maxProbesPerPod = 3
-	// maxAgentResults limits the results per second of one agent, because its session has a bounded buffer between renewals.
+	// maxAgentResults is the maximum number of results that one agent may produce per second. The limit is needed because results
+	// wait in a buffer of limited size until the next lease renewal.
 	maxAgentResults = 15_000
 )
 
 // IngestConfig configures an IngestTest or a FleetTest.
 type IngestConfig struct {
-	// Agents is 1 to MaxAgents, Pods per agent is 1 to MaxAgentPods, and Probes per pod is 1 to 3. The total is limited to
-	// MaxAllProbes, and each agent to 15,000 results per second.
+	// Agents is the number of agents, from 1 to MaxAgents. Pods is the number of pods per agent, from 1 to MaxAgentPods. Probes
+	// is the number of probes per pod, from 1 to 3. There can be at most MaxAllProbes probes in total, and each agent can send at
+	// most 15,000 results per second.
 	Agents, Pods, Probes int
 	// Period is the probe period, 100 ms to MaxPeriod.
 	Period time.Duration
-	// Duration is the length of a run, 1 s to MaxDuration. Warmup precedes the first run, and is 0 to MaxDuration.
+	// Duration is the length of one measurement, from 1 s to MaxDuration. Warmup is the time before the first measurement, from 0
+	// to MaxDuration.
 	Duration, Warmup time.Duration
-	// Cores is the number of CPUs to pin the coordinator to. The agents use the rest. 0 disables pinning. A negative value
-	// selects half of the CPUs, rounded down, or none for an external coordinator.
+	// Cores is the number of CPUs to pin the coordinator to. The agents use the remaining CPUs. The value 0 disables pinning. A
+	// negative value selects half of the CPUs, rounded down. An external coordinator is never pinned.
 	Cores int
-	// Runs is the number of measurements, 1 to MaxRuns. All runs use the same agents.
+	// Runs is the number of measurements, from 1 to MaxRuns. All measurements use the same agents.
 	Runs int
 	Seed uint64
 	// LeaseTTL configures the coordinator that the test starts. It is 3 s to 10 min, and defaults to fence.DefaultTTL.
 	LeaseTTL time.Duration
 	// CoordinatorArgv and FleetArgv are commands that call RunCoordinator and RunAgents.
 	CoordinatorArgv, FleetArgv []string
-	// External is an admin context for a running coordinator. The test removes its objects from that cluster afterwards. If
-	// External is nil, the test starts a coordinator.
+	// External contains the address and admin credentials of a coordinator that is already running. Afterwards, the test removes
+	// the objects that it created in that cluster. If External is nil, the test starts its own coordinator.
 	External *clientconfig.Context
 	// TempDir is the parent of the coordinator's data directory. The default is os.TempDir.
 	TempDir string
 }
 
-// IngestProgress has either a description of the current step or a sample.
+// IngestProgress is a progress report of a running test. It contains either a description of the current step or a sample of
+// measurements.
 type IngestProgress struct {
 	Activity  string
 	Run, Runs int
 	Sample    *IngestSample
 }
 
-// IngestResult is the result of an ingest test. Figures are medians over the runs. Its JSON form always has the same keys.
+// IngestResult is the result of an ingest test. Each measured value is the median of all runs. The JSON form always has the same keys.
 type IngestResult struct {
 	// Test is "ingest".
 	Test    string  `json:"test"`
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
-	// ResultsPerSecond is the ingest rate that the coordinator reports, minus the rate of any real agents. Offered is the rate at
-	// which the simulated agents produced results.
+	// ResultsPerSecond is the rate at which the coordinator received results, according to its own counter. Results from real
+	// agents are subtracted. Offered is the rate at which the simulated agents produced results.
 	ResultsPerSecond float64 `json:"results_per_second"`
 	Offered          float64 `json:"offered_per_second"`
-	// CPU is the CPU time of the whole coordinator process per result, in µs, including the store and renewals. Busy is the
-	// average number of CPUs used. For an external coordinator, Anon is always nil, and the others are nil if its metrics are
-	// unavailable.
+	// CPU is the coordinator's CPU time per result, in µs. It covers the whole process, including the store and lease renewals.
+	// Busy is the average number of CPUs used.
+	//
+	// For an external coordinator, Anon is always nil. CPU, Busy and RSS are also nil if that coordinator's metrics are unavailable.
 	CPU  *float64 `json:"cpu_us_per_result"`
 	Busy *float64 `json:"busy_cores"`
 	RSS  *int64   `json:"rss_bytes"`
 	Anon *int64   `json:"anon_bytes"`
-	// ChangeToWatcher is the latency of a verdict change from the agent to a watching client. It is nil if a run had no changes.
+	// ChangeToWatcher is the time that a changed verdict takes to get from the agent to a watching client. It is nil if no
+	// verdict changed during one of the runs.
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
 	// External is nil if the test started the coordinator. If it is set, Machine describes only the agents' machine.
 	External *ExternalCoordinator `json:"given_coordinator"`
@@ -90,12 +96,13 @@ type IngestResult struct {
 	Period          float64 `json:"period_seconds"`
 	Duration        float64 `json:"duration_seconds"`
 	WarmUp          float64 `json:"warmup_seconds"`
-	// Saturated is true if the coordinator ingested less than 95% of the offered results.
+	// Saturated is true if the coordinator processed less than 95% of the results that the agents produced.
 	Saturated   bool        `json:"saturated"`
 	Seed        uint64      `json:"seed"`
 	Interrupted bool        `json:"interrupted"`
 	Runs        []IngestRun `json:"runs"`
-	// Spread has the range of the main figures over the runs, by JSON name. Unknown figures map to nil.
+	// Spread contains the minimum and maximum of the main measurements across all runs. The key is the measurement's JSON name.
+	// The value is nil if the measurement is unknown.
 	Spread map[string]*Spread `json:"spread"`
 
 	// Series and Curve are plotted in the HTML report. Curve is the distribution of watch latency in the last steady-state run.
@@ -131,7 +138,7 @@ func (l *WatcherLatency) text() string {
 	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
 }
 
-// IngestRun contains the figures of one run.
+// IngestRun contains the measurements from one run of an ingest test.
 type IngestRun struct {
 	ResultsPerSecond float64  `json:"results_per_second"`
 	Offered          float64  `json:"offered_per_second"`
@@ -188,9 +195,9 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	return t, nil
 }
 
-// Run runs the test and calls progress for each step and sample. If ctx is canceled, it returns the completed runs, or ErrNoData
-// if there are none. After a failure, it returns the completed runs together with the error. All child processes have exited when
-// it returns.
+// Run runs the test, and passes each step and sample to the callback progress. If ctx is canceled, Run returns the completed
+// measurements, or ErrNoData if no measurement was completed. After a failure, it returns the completed measurements together
+// with the error. All child processes have exited when Run returns.
 func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*IngestResult, error) {
 	o, err := t.run(ctx, fleetJob{}, progress)
 	if len(o.runs) == 0 {
@@ -211,8 +218,8 @@ type outcome struct {
 	interrupted bool
 }
 
-// run starts the child processes and collects their measurements. The caller sets only Churn and Restart in j. On error, the
-// outcome is partial but not nil.
+// run starts the child processes and collects their measurements. The caller sets only j.Churn and j.Restart, and run fills in
+// the other fields. After an error, it still returns the measurements collected so far.
 func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestProgress)) (o *outcome, err error) {
 	cfg := &t.cfg
 	o = &outcome{machine: thisMachine()}
@@ -226,7 +233,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		if dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
 		}
-		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // needed if the coordinator was killed
+		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // a killed coordinator leaves its directory behind
 		if c, err = t.startCoordinator(coordinatorJob{dir, "127.0.0.1:0", cfg.LeaseTTL}); err != nil {
 			return o, err
 		}
@@ -282,7 +289,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 			o.observed = seen.finish()
 		case s.Kill:
 			if seen, err = t.restart(agents, c, dir, client); err != nil {
-				if ctx.Err() != nil { // the agents' stdin is already closed
+				if ctx.Err() != nil { // the cancellation has already closed the agents' stdin
 					continue
 				}
 				return o, err
@@ -291,7 +298,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		default:
 			if s.Sample != nil {
 				if seen != nil && seen.recovered() {
-					_ = agents.send(fleetUpdate{Recovered: true}) // the agents may have exited
+					_ = agents.send(fleetUpdate{Recovered: true}) // ignore the error: the agents may have exited
 				}
 				s.Sample.At = at
 				at += s.Sample.Seconds
@@ -348,14 +355,14 @@ func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers
 	if err != nil {
 		return nil, err
 	}
-	if len(t.otherCPUs) == 0 { // real agents would not compete for the coordinator's CPUs while they reconnect
+	if len(t.otherCPUs) == 0 { // the agents share the coordinator's CPUs, so keep them from slowing down its recovery
 		if err := agents.lowerPriority(); err != nil {
 			return nil, err
 		}
 	}
 	killed := time.Now()
 	_ = c.cmd.Process.Kill()
-	_ = c.stop() // the error only reports the kill
+	_ = c.stop() // ignore the error, which only says that the process was killed
 	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
 	defer func() {
 		if err != nil {
@@ -402,7 +409,8 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown returns a pointer to figure, or nil if the underlying measurement is negative, which means unknown.
+// ifKnown returns a pointer to figure. The first argument is the measurement from which figure was computed. If that measurement
+// is negative, it is unknown, and ifKnown returns nil.
 func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil
@@ -410,7 +418,7 @@ func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	return &figure
 }
 
-// knownMedian returns the median and range of a figure over the runs. Both are nil if the figure is unknown in any run.
+// knownMedian returns the median and the range of one measurement across all runs. Both are nil if the measurement is unknown in any run.
 func knownMedian[T int64 | float64](runs []ingestRun, of func(*ingestRun) *T) (*T, *Spread) {
 	for i := range runs {
 		if of(&runs[i]) == nil {

@@ -40,7 +40,8 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 		if r, err = ingest(t.Context(), cfg, func(IngestProgress) {}); err != nil {
 			t.Fatal(err)
 		}
-		// 36 probes at 100 ms produce 360 results per second. Up to one second of results may be in transit at each end of the window.
+		// 36 probes with a period of 100 ms produce 360 results per second. The bounds are wide, because up to one second's worth
+		// of results may be in transit when the measurement starts or ends.
 		if r.Offered < 250 || r.Offered > 400 || r.ResultsPerSecond < 0.5*r.Offered || r.ResultsPerSecond > 1.5*r.Offered {
 			return fmt.Sprintf("%v results a second of %v offered, want about 360", r.ResultsPerSecond, r.Offered)
 		}

@@ -32,8 +32,8 @@ const (
 	MaxRuns     = 100
 	MaxPeriod   = time.Hour
 	MaxDuration = 24 * time.Hour
-	// closedLoopTargets is the default number of probes per CPU in a closed loop. At minPeriod they demand 50,000 attempts per
-	// second, which saturates the engine.
+	// closedLoopTargets is the default number of probes per CPU when the engine probes as fast as possible (a closed loop). With
+	// a period of minPeriod, these probes need 50,000 attempts per second, which is more than the engine can perform.
 	closedLoopTargets = 5000
 )
 
@@ -54,18 +54,18 @@ type Config struct {
 	Targets int
 	// Period is 100 ms to MaxPeriod. 0 selects a closed loop, in which the engine probes as fast as possible.
 	Period time.Duration
-	// Duration is the length of the measurement window, 100 ms to MaxDuration. Warmup precedes it, and is 0 to MaxDuration. A
-	// negative Warmup selects one period plus 2 s.
+	// Duration is the length of the measurement, from 100 ms to MaxDuration. Warmup is the time before the measurement, from 0 to
+	// MaxDuration. If Warmup is negative, the warm-up lasts one probe period plus 2 s.
 	Duration, Warmup time.Duration
-	// Cores is the number of CPUs to pin the engine to. The targets use the rest. 0 disables pinning.
+	// Cores is the number of CPUs to pin the engine to. The target servers use the remaining CPUs. The value 0 disables pinning.
 	Cores int
-	// Address is an existing server to probe. If it is unset, the test starts targets. If it is a loopback address, the probes
-	// use consecutive addresses that start there.
+	// Address is the address of an existing server to probe. If it is unset, the test starts its own target servers. If it is a
+	// loopback address, the probes use consecutive IP addresses, beginning with Address.
 	Address netip.AddrPort
 	// Runs is the number of measurements, 1 to MaxRuns.
 	Runs int
-	// Slow is the percentage of targets that respond after SlowBy, and Failing the percentage that respond with an error. They
-	// require KindHTTP and no Address.
+	// Slow is the percentage of targets that delay their response by SlowBy. Failing is the percentage of targets that respond
+	// with an error. Slow and Failing can be used only if Kind is KindHTTP and Address is unset.
 	Slow, Failing int
 	SlowBy        time.Duration
 	// Body is the response size of the test's HTTP and HTTPS targets, 0 to MaxBody bytes.
@@ -80,7 +80,7 @@ type Config struct {
 	TempDir string
 }
 
-// checkRange returns an error that names the setting unless lo <= v <= hi.
+// checkRange returns an error if v is less than lo or greater than hi. The error contains the name of the setting.
 func checkRange[T int | time.Duration](name string, v, lo, hi T) error {
 	if v < lo || v > hi {
 		return fmt.Errorf("%s %v: must be %v to %v", name, v, lo, hi)
@@ -144,12 +144,12 @@ func lastAddress(base netip.Addr, n int) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// baseAddress is the address of the first probe if the test starts the targets.
+// baseAddress is the address that the first probe connects to, if the test starts its own target servers.
 var baseAddress = netip.MustParseAddr("127.80.0.1")
 
 // Progress is reported once per second during a Test.
 type Progress struct {
-	// Run counts from 1 to Runs. Warmup is the length of each run's warm-up.
+	// Run is the number of the current run, from 1 to Runs. Warmup is the length of each run's warm-up.
 	Run, Runs int
 	Warmup    time.Duration
 	Sample    Sample
@@ -188,9 +188,9 @@ func New(cfg Config) (*Test, error) {
 // percentOf returns the given percentage of n, rounded up.
 func percentOf(n, percent int) int { return (n*percent + 99) / 100 }
 
-// Run runs the test and calls progress once per second. If ctx is canceled, it returns the measurements so far, or ErrNoData if
-// there are none. After a failure, it returns the completed runs together with the error. All child processes have exited when it
-// returns.
+// Run runs the test and calls the callback progress once per second. If ctx is canceled, Run returns the measurements so far, or
+// ErrNoData if nothing was measured. After a failure, it returns the completed measurements together with the error. All child
+// processes have exited when Run returns.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
 	cfg := &t.cfg
 	j := engineJob{
@@ -234,7 +234,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		if r, samples, failed = t.runAndCount(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) }); r == nil {
 			continue
 		}
-		// Skip runs without attempts. Keep an interrupted run only if there is no complete one.
+		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if there is no complete measurement.
 		if r.Attempts > 0 && (r.Complete || len(runs) == 0) {
 			runs, series = append(runs, *r), append(series, samples)
 		}

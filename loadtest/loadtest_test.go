@@ -25,10 +25,10 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 )
 
-// TestMain also runs this binary as the child process that the first argument names.
+// TestMain runs the tests. The tests also start this binary as a child process, and the first argument then selects the child's role.
 func TestMain(m *testing.M) {
 	part := ""
-	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // accept muster's command line, which Peers uses
+	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // Peers starts this binary with the arguments of "muster loadtest"
 		os.Args = slices.Delete(os.Args, 1, 2)
 	}
 	if len(os.Args) > 1 {
@@ -103,8 +103,8 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 	return t.Run(ctx, progress)
 }
 
-// retry calls run up to three times, until it returns no problem. A busy machine can spoil one measurement, but a real bug fails
-// every time.
+// retry calls the given function up to three times, until the function returns an empty string, which means success. A busy
+// machine can spoil one measurement, but a real bug causes a failure every time.
 func retry(t *testing.T, run func() (wrong string)) {
 	t.Helper()
 	for n := 1; ; n++ {
@@ -337,7 +337,8 @@ func alive(pid int) bool {
 	return !strings.HasPrefix(rest, "Z")
 }
 
-// children returns the child processes of parent whose first argument is arg.
+// children returns the PIDs of the parent's child processes. It includes only children that were started with arg as their first
+// argument.
 func children(t *testing.T, parent int, arg string) (pids []int) {
 	t.Helper()
 	forEachProcess(t, func(pid int, argv []string) {

@@ -20,19 +20,20 @@ import (
 // external coordinator, which also manages real nodes and pods.
 
 const (
-	// A tenth of the pods, up to maxDeployed, belong to the Deployment. The test loses 1% of the agents. Each agent has at least
-	// 10% spare capacity for the pods of lost agents.
+	// A tenth of the pods, up to maxDeployed, belong to the Deployment. The test simulates the loss of 1% of the agents. Each
+	// agent has at least 10% spare capacity, so that it can take over pods from the lost agents.
 	deployedDivisor, maxDeployed, lostDivisor, spareDivisor = 10, 5000, 100, 10
 	// deployment is the name of the Deployment and the key of its selector label.
 	deployment = "rolled"
 	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort refuses connections. It is the guard address of the nodes that will be lost.
+	// closedPort is an address that refuses connections. If the test will simulate the loss of a node, the node reports this
+	// address for its guard.
 	closedPort = "127.0.0.1:1"
 )
 
-// serveFakeGuard starts a server that responds like a guard whose agent is running. All simulated nodes share it, except those
-// that will be lost.
+// serveFakeGuard starts a server that imitates a guard and always reports that the agent is running. All simulated nodes share
+// this server, except for the nodes that loseNodes disconnects.
 func serveFakeGuard() (net.Listener, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -122,8 +123,8 @@ func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	return time.Since(began), err
 }
 
-// loseNodes abruptly disconnects the last agents, waits until their pods are reassigned, and deletes their nodes. It returns the
-// number of moved pods and the time that the move took.
+// loseNodes abruptly disconnects the agents at the end of f.agents. It waits until their pods are reassigned, and then deletes
+// their nodes. It returns the number of moved pods and the duration of the move.
 func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, err error) {
 	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.nodesToLose()
 	gone := f.agents[first:]
@@ -149,7 +150,8 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, er
 	return pods, took, err
 }
 
-// waitFor polls a function until it returns an empty string. Other strings are shown as progress.
+// waitFor calls the callback repeatedly until it returns an empty string. A non-empty string describes what is still missing, and
+// is shown as a progress message.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
 	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
 	for end := reported.Add(limit); ; {
@@ -170,7 +172,7 @@ func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string
 	}
 }
 
-// errLost is the dial error of a lost agent.
+// errLost is returned when an agent tries to reconnect after the test has simulated the loss of its node.
 var errLost = errors.New("the node is lost")
 
 // lose closes the agent's connection and prevents it from reconnecting.

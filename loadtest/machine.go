@@ -51,7 +51,8 @@ func parseBusyTime(stat string, cpu int) (time.Duration, error) {
 // ticksPerSecond is the kernel's USER_HZ, which is 100 on every architecture that muster runs on.
 const ticksPerSecond = 100
 
-// procMemory is the resident memory of a process and its anonymous part, in bytes.
+// procMemory is the memory usage of a process, in bytes. rss is the resident memory, and anon is the part of rss that is not
+// backed by files.
 type procMemory struct{ rss, anon int64 }
 
 // selfMemory returns the memory usage of this process.
@@ -67,7 +68,7 @@ func memoryOf(pid int) (procMemory, error) {
 	}
 	kib := func(key string) (n int64) {
 		_, rest, _ := bytes.Cut(b, []byte("\n"+key+":"))
-		_, _ = fmt.Fscan(bytes.NewReader(rest), &n) // a zombie has no memory fields, which leaves 0
+		_, _ = fmt.Fscan(bytes.NewReader(rest), &n) // n stays 0 for a zombie, whose status has no memory fields
 		return n << 10
 	}
 	return procMemory{kib("VmRSS"), kib("RssAnon")}, nil
@@ -109,8 +110,8 @@ func thisMachine() Machine {
 	return m
 }
 
-// trackUtilization returns a function that computes the utilization of the allowed CPUs since this call, from 0 to 1. It includes
-// all processes.
+// trackUtilization starts to measure the CPUs that this process may use. The returned function reports how busy these CPUs have
+// been since the start, from 0 to 1. The value includes the work of other processes.
 func trackUtilization() (busy func() (float64, error), err error) {
 	cpus, err := allowedCPUs()
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// observers are three API clients that measure the coordinator's recovery after a kill. They poll the status, watch all probes
-// and watch all nodes. They run in the parent process, because the agents' process is busy reconnecting and may have a low
-// priority.
+// observers are three API clients that measure how the coordinator recovers after it is killed. The first client polls the
+// status, the second watches all probes, and the third watches all nodes. They run in the parent process, because the agents'
+// process is busy reconnecting and may have a low priority.
 type observers struct {
 	target clientconfig.Context
 	killed time.Time
@@ -24,33 +24,34 @@ type observers struct {
 
 	mu      sync.Mutex
 	tracker *recoveryTracker
-	// result has the observations that the tracker does not cover.
+	// result contains the measurements that are not stored in tracker.
 	result observations
 }
 
-// observations are the measurements of the observers. Times are since the kill.
+// observations are the measurements of the observers. All times are measured from the moment at which the coordinator was killed.
 type observations struct {
 	// ServingAfter is the time until the new coordinator was serving.
 	ServingAfter time.Duration
-	// Polled comes from the status poller, and the other fields from the probe watch; see RestartResult. Wrong counts the
-	// verdicts that are incorrect or missing at the end.
+	// Polled is measured by polling the status. The other fields in this group are measured by watching the probes; see
+	// RestartResult. Wrong counts the verdicts that are incorrect or missing at the end.
 	Polled                              pollResult
 	LastVerdict                         time.Duration
 	LateVerdicts, Flips, Missing, Wrong int
 	Watches                             int
-	// NodeFlips counts node updates with a verdict other than Ready. Causes breaks them down, with at most maxCauses keys.
+	// NodeFlips counts the node updates that have a verdict other than Ready. Causes counts the same updates by cause, and has at
+	// most maxCauses keys.
 	NodeFlips int
 	Causes    map[string]int
 }
 
 const maxCauses = 20
 
-// startObservers starts the observers. They expect the given number of probes, all with the verdict success.
+// startObservers starts the observers. They expect the given number of probes, and expect every probe to have the verdict "success".
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
 	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes, o.watchNodes} {
-		o.running.Go(func() { _ = see(ctx) }) // only an invalid client config causes an error, and this config has already worked
+		o.running.Go(func() { _ = see(ctx) }) // can't fail, because the client config is known to be valid
 	}
 	return o
 }
@@ -147,14 +148,15 @@ func (o *observers) pollStatus(ctx context.Context) error {
 
 // pollResult summarizes the responses of GetStatus after the coordinator was killed.
 type pollResult struct {
-	// CorrectAfter is the time from the kill until all verdicts were success, or 0 if that never happened.
+	// CorrectAfter is the time from killing the coordinator until all probes had the verdict "success". It is 0 if that never happened.
 	CorrectAfter time.Duration
-	// Wrong is the highest number of wrong verdicts in one response. A failure is always wrong. After CorrectAfter, unknown and
-	// missing verdicts are wrong too.
+	// Wrong is the highest number of wrong verdicts in one response. The verdict "failure" always counts as wrong. Once all
+	// verdicts have been correct, unknown and missing verdicts also count as wrong.
 	Wrong int
 }
 
-// observe records the verdict counts of a response that arrived at the given time after the kill.
+// observe records one GetStatus response. The map probes contains the number of probes for each verdict. The last argument is the
+// time since the coordinator was killed.
 func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
 	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
 	if a.CorrectAfter > 0 {
@@ -165,15 +167,17 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 	a.Wrong = max(a.Wrong, failure)
 }
 
-// recoveryTracker tracks how watched verdicts recover after the coordinator was killed. The correct verdict is always success.
+// recoveryTracker records how the verdicts from a probe watch become correct again after the coordinator was killed. The correct
+// verdict is always "success".
 type recoveryTracker struct {
 	// period is how long a verdict may stay unknown after the kill. expected is the number of probes.
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
-	// last is the time at which the slowest verdict first became correct. late counts verdicts that took longer than period.
-	// flips counts failures and changes from correct to unknown.
+	// The field last is the time at which the slowest verdict first became correct. The field late counts the verdicts that
+	// needed more than one period to become correct. The field flips counts "failure" verdicts and changes from "success" to
+	// "unknown".
 	last        time.Duration
 	late, flips int
 }
@@ -182,7 +186,8 @@ func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
 	return &recoveryTracker{period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}}
 }
 
-// observe records a verdict that arrived at the given time after the kill. Callers pass unknown for a deleted probe.
+// observe records a verdict. The last argument is the time since the coordinator was killed. For a deleted probe, callers pass
+// the verdict "unknown".
 func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
 		j.correct[k] = true

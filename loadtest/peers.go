@@ -62,7 +62,8 @@ func (l Load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets
 // wantRate returns the number of attempts per second that the load demands.
 func (l Load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
-// DefaultLoads model a large node and a smaller one. The last load exceeds what most probers can do on one CPU.
+// DefaultLoads are the probe workloads of a large node and of a smaller node. The last workload is more than most probers can
+// handle on one CPU.
 var DefaultLoads = []Load{
 	{KindHTTP, 10_000, 10 * time.Second}, {KindHTTP, 1000, 10 * time.Second},
 	{KindTCP, 10_000, 10 * time.Second}, {KindTCP, 1000, 10 * time.Second},
@@ -72,7 +73,8 @@ var DefaultLoads = []Load{
 // PeersConfig configures a comparison of muster's prober with others.
 type PeersConfig struct {
 	Loads []Load
-	// Rounds is the number of measurements per prober and load, 1 to MaxRuns. Duration is the length of each, 1 s to MaxPeriod.
+	// Rounds is the number of times that each prober is measured under each load, from 1 to MaxRuns. Duration is the length of
+	// one measurement, from 1 s to MaxPeriod.
 	Rounds   int
 	Duration time.Duration
 	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may be a name in PATH, and is skipped if it is not found.
@@ -106,7 +108,7 @@ type PeersResult struct {
 	Machine  Machine
 	Rounds   int
 	Duration time.Duration
-	// Versions has the version of each measured peer. Skipped has the reason for each peer that was not measured.
+	// Versions contains the versions of the other probers that were measured. If a prober was not measured, Skipped contains the reason.
 	Versions, Skipped map[string]string
 	Loads             []LoadFigures
 }
@@ -114,7 +116,7 @@ type PeersResult struct {
 // LoadFigures contains the measurements for one load.
 type LoadFigures struct {
 	Load Load
-	// ByProber has each prober's figures, indexed by round.
+	// ByProber maps the name of a prober to its measurements, with one entry per round.
 	ByProber map[string][]PeerFigures
 }
 
@@ -123,12 +125,12 @@ type PeerFigures struct {
 	Seconds float64
 	// Attempts is the number of connections that the target accepted in the window.
 	Attempts int64
-	// CPU is the prober's user and system time. Others is the time that other work used on the same CPU.
+	// CPU is the prober's user and system time. Others is the time that other programs used on the prober's CPU.
 	CPU, Others time.Duration
 	// RSS and Anon are the peak values in bytes, sampled once per second.
 	RSS, Anon int64
-	// Reported and Failed are the prober's own counts of all attempts and failed attempts. Connections is the target's count.
-	// Reported and Connections include the warm-up.
+	// Reported is the number of attempts that the prober counted, and Failed is the number of failed attempts. Connections is the
+	// number of connections that the target counted. Reported and Connections include the warm-up.
 	Reported, Failed, Connections int64
 	// Missed and LagP99 (in ms) are only measured for muster. They are negative for other probers.
 	Missed int64
@@ -142,7 +144,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy returns the percentage of the CPU that the prober used, and others returns the percentage that other programs used.
+// The method busy returns the prober's CPU usage in percent. The method others returns how much of the same CPU other programs used.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
@@ -157,7 +159,7 @@ type PeersProgress struct {
 // Peers compares muster's prober with the kubelet's and with blackbox_exporter. It can be run only once.
 type Peers struct {
 	cfg PeersConfig
-	// The prober runs on cpu. The targets and the scraper run on otherCPUs.
+	// cpu is the CPU on which the prober runs. The targets and the scraper run on otherCPUs.
 	cpu        int
 	otherCPUs  []int
 	contenders []contender
@@ -214,7 +216,7 @@ func (p *Peers) EstimatedDuration() time.Duration {
 	return all * time.Duration(p.cfg.Rounds)
 }
 
-// Run runs the comparison and calls progress after each window. All child processes have exited when it returns.
+// Run runs the comparison and calls the callback progress after each measurement. All child processes have exited when Run returns.
 func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersResult, error) {
 	for _, l := range p.cfg.Loads {
 		f, err := p.measureLoad(ctx, l, progress)
@@ -227,8 +229,8 @@ func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersRe
 	return &p.result, nil
 }
 
-// measureLoad measures all probers in turn under one load. The order rotates each round, so that changes in the machine's speed
-// affect them equally.
+// measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
+// changes in the machine's speed affect all probers equally.
 func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProgress)) (*LoadFigures, error) {
 	f := &LoadFigures{Load: l, ByProber: map[string][]PeerFigures{}}
 	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
@@ -268,7 +270,8 @@ func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	return target, ports, nil
 }
 
-// measureWindow starts a prober, waits for its warm-up, and measures it with the counters of the kernel and the target.
+// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel provides the CPU and memory usage, and
+// the target counts the connections.
 func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target *child, port, round int) (f *PeerFigures, err error) {
 	first, err := connections(target)
 	if err != nil {

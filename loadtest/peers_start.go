@@ -17,10 +17,12 @@ type contender struct {
 
 // runningProber is a contender that has been started.
 type runningProber struct {
-	// pid is the measured process. It is the child itself, except for blackbox_exporter, where the child is the scraper.
+	// pid identifies the process that is measured. This is normally the child process. For blackbox_exporter, the child is the
+	// scraper, and pid identifies the exporter.
 	child *child
 	pid   int
-	// count stores the prober's own counters in f, and returns the target's connection count at about the same time.
+	// count stores the prober's own counters in f. It returns the number of connections that the target had accepted at about the
+	// same time.
 	count func(prober, target *child, f *PeerFigures) (connections int64, err error)
 }
 
@@ -34,7 +36,7 @@ type peerJob struct {
 	Port int
 }
 
-// windowMargin extends the engine's own measurement window at both ends, so that it covers the comparison's window.
+// windowMargin makes the engine's own measurement start earlier and end later, so that it covers the whole time that Peers measures.
 const windowMargin = 500 * time.Millisecond
 
 func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
@@ -84,7 +86,8 @@ func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
 	return &runningProber{scraper, int(response["pid"]), queryPeer}, nil
 }
 
-// startPeer starts a child, sends it the job, and returns its first response, which signals that it is ready.
+// startPeer starts a child process, sends it the job, and returns the child's first response. That response means that the child
+// is ready.
 func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, error) {
 	p, err := startChild(argv, cpus)
 	if err != nil {

@@ -11,11 +11,11 @@ import (
 // The table shows a warning if other programs use at least busyThreshold percent of the prober's CPU.
 const busyThreshold = 5
 
-// The table gets a note if the prober's and the target's counts differ by more than countTolerance. It also gets one if the
-// achieved rate is more than rateTolerance below the requested rate. Both values are fractions.
+// A note is added to the table if the prober and the target disagree about the number of attempts by more than countTolerance. A
+// note is also added if the achieved rate is more than rateTolerance below the requested rate. Both values are fractions.
 const countTolerance, rateTolerance = 0.02, 0.05
 
-// ratios divides one prober's figure by another's, round by round.
+// ratios returns one ratio per round: the measurement from the first list divided by the measurement from the second list.
 func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	all := make([]float64, min(len(of), len(to)))
 	for i := range all {
@@ -24,7 +24,8 @@ func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	return all
 }
 
-// formatRange formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if both ends print the same.
+// formatRange formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if the minimum and maximum are
+// equal after formatting.
 func formatRange(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
 	text, s := format(median(all, value)), spreadOf(all, value)
@@ -135,7 +136,8 @@ func failedPercent(runs []PeerFigures) float64 {
 	return float64(failed) / float64(max(all, 1)) * 100
 }
 
-// notes returns the list below the table. It shows muster's lag, and any mismatch between the counts of a prober and its target.
+// notes returns the notes that are printed below the table. They show how late muster's attempts started. They also report if a
+// prober and its target counted different numbers of attempts.
 func (r *PeersResult) notes() (notes []string) {
 	for _, l := range r.Loads {
 		missed, lag := int64(0), formatRangeOf(l.ByProber[Muster], func(f *PeerFigures) float64 { return f.LagP99 },
@@ -166,7 +168,7 @@ const (
 // ErrNoMarkers means that a document does not have exactly one pair of marker lines.
 var ErrNoMarkers = errors.New("want one line " + PeersBegin + " and one " + PeersEnd + " after it")
 
-// Insert returns the document with text in place of the content between PeersBegin and PeersEnd.
+// Insert replaces the content between PeersBegin and PeersEnd with the given text, and returns the new document.
 func Insert(document []byte, text string) ([]byte, error) {
 	begin, end := bytes.Index(document, []byte(PeersBegin+"\n")), bytes.Index(document, []byte(PeersEnd+"\n"))
 	if bytes.Count(document, []byte(PeersBegin)) != 1 || bytes.Count(document, []byte(PeersEnd)) != 1 || begin < 0 || end < begin {

@@ -16,23 +16,26 @@ import (
 )
 
 const (
-	// The test toggles the verdicts of at most maxChanging probes, one per changeInterval, to measure watch latency.
+	// To measure watch latency, the test switches the verdicts of up to maxChanging probes between success and failure. It
+	// changes one verdict per changeInterval.
 	maxChanging, changeInterval = 100, 100 * time.Millisecond
-	// churnPerMille is the share of pods replaced and of connections cut in each second of churn, in thousandths.
+	// churnPerMille is the rate of churn. Each second, the test replaces this many of every 1,000 pods, and cuts the same share
+	// of connections.
 	churnPerMille = 1
 	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
-	// settleTimeout limits the wait for a steady state. The fleet is steady after settleQuiet without store writes.
+	// settleTimeout limits the wait for a steady state. The state is steady once nothing has been written to the store for the
+	// duration settleQuiet.
 	settleTimeout, settleQuiet = time.Minute, 3 * time.Second
-	// backgroundWindow is how long the test counts the results of an external coordinator's real agents.
+	// backgroundWindow is how long the test counts the probe results that real agents send to an external coordinator.
 	backgroundWindow = 3 * time.Second
 )
 
 // churnStats contains the raw measurements of the churn phase.
 type churnStats struct {
 	Run ingestRun
-	// Offered and Replaced count attempted and completed pod replacements. Cuts counts closed agent connections. Settled is the
-	// time from the end of churn until all pods were assigned.
+	// Offered is the number of pods that the test tried to replace, and Replaced is the number that it did replace. Cuts is the
+	// number of agent connections that it closed. Settled is the time from the end of churn until all pods were assigned.
 	Offered, Replaced, Cuts int
 	Settled                 time.Duration
 	// These fields describe the rollout and the node loss; see ChurnResult. They are 0 for an external coordinator.
@@ -57,8 +60,9 @@ func (f *fleet) pickChanging() {
 	}
 }
 
-// toggleVerdicts toggles the selected verdicts in turn, until ctx is canceled or stopChanges is called. It skips a probe whose
-// last change has not reached the watcher, because another change would hide that delay.
+// toggleVerdicts toggles the selected verdicts one after another, until ctx is canceled or stopChanges is called. It skips a
+// probe if the watcher has not yet received the probe's previous change. A new change would hide the delay of the previous
+// change.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && sleep(ctx, changeInterval); n++ {
@@ -118,8 +122,8 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 	return r.GetRevision(), r.GetProbeResults(), nil
 }
 
-// settle waits until the probe watch is synced and store writes have stopped, so that the runs don't include pod placement. After
-// settleTimeout it returns nil anyway.
+// settle waits until the probe watch is synced and nothing is being written to the store. This keeps pod placement out of the
+// measurements. After settleTimeout, it stops waiting and returns nil.
 func (f *fleet) settle(ctx context.Context) error {
 	f.progress("waiting for a steady state")
 	last, quiet := int64(0), time.Now()
@@ -144,7 +148,8 @@ func (f *fleet) settle(ctx context.Context) error {
 	return nil
 }
 
-// churn measures one run while it replaces pods and cuts connections. It then performs the rollout and the node loss.
+// churn takes one measurement while it replaces pods and cuts connections. It then rolls out the Deployment and simulates the
+// loss of nodes.
 func (f *fleet) churn(ctx context.Context) error {
 	f.progress("churn")
 	out := &churnStats{}
@@ -181,19 +186,20 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// generateChurn replaces pods and cuts connections once per second, and counts both in out. It stops when the context named
-// during is canceled. Requests use ctx instead, so that the last batch finishes and every deleted pod is replaced.
+// generateChurn replaces pods and cuts connections once per second, and records the counts in the churnStats. It stops when the
+// second context is canceled. Requests use the first context, ctx, so that the last batch can finish and every deleted pod is
+// replaced.
 func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	if f.job.External != nil { // real witnesses can't reach a simulated node, so a cut would make it Lost
+	if f.job.External != nil { // real agents can't reach a simulated node, so it would become Lost if its connection were cut
 		cuts = 0
 	}
 	kept := map[string]bool{} // pods whose verdicts are toggled must not be replaced
 	for _, id := range f.changing {
 		kept[id.PodUID] = true
 	}
-	var left, replaced atomic.Int64 // left counts the remaining candidates, which are used from the highest index down
+	var left, replaced atomic.Int64 // left is the number of pods that can still be replaced; the highest index goes first
 	left.Store(int64(all - f.rolloutPods()))
 	for next := time.Now().Add(time.Second); sleep(during, time.Until(next)); next = next.Add(time.Second) {
 		var g errgroup.Group
@@ -218,7 +224,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			// Skip the nodes that the test loses later. They have no guard, so a cut would make them Lost now.
+			// Skip the nodes that loseNodes disconnects later. They have no guard, so they would become Lost as soon as their
+			// connection is cut.
 			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut()
 			out.Cuts++
 		}
@@ -226,7 +233,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	return nil
 }
 
-// replace deletes the pod with index old and creates the one with index fresh. It returns false if the old pod's UID is in kept.
+// replace deletes one pod and creates another. The arguments old and fresh are the indexes of these pods. If the map kept
+// contains the old pod's UID, replace changes nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -241,7 +249,8 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 	return err == nil, err
 }
 
-// restart requests that the parent kill and restart the coordinator, and measures how quickly the agents' leases are acknowledged again.
+// restart asks the parent process to kill and restart the coordinator. It then measures how quickly the agents' leases are
+// acknowledged again.
 func (f *fleet) restart(ctx context.Context) error {
 	f.progress("killing the coordinator")
 	if err := f.stopChanges(ctx); err != nil {
@@ -266,13 +275,14 @@ func (f *fleet) restart(ctx context.Context) error {
 		return fmt.Errorf("read the new coordinator's PID: %w", err)
 	}
 	f.job.CoordinatorPID = next.CoordinatorPID
-	// Wait at least one lease and two probe periods, to catch delayed failures. Wait longer if agents or verdicts are still missing.
+	// To catch delayed failures, wait for the lease TTL or for two probe periods, whichever is longer. Keep waiting after that if
+	// agents or verdicts are still missing.
 	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
 	maxWait := minWait + settleTimeout
 	first := make([]time.Time, len(f.agents))
 	for seen := false; ; {
 		select {
-		case <-f.updates: // all later updates have Recovered set
+		case <-f.updates: // any update after the first means that the verdicts have recovered
 			seen = true
 		default:
 		}
@@ -294,8 +304,8 @@ func (f *fleet) restart(ctx context.Context) error {
 	return nil
 }
 
-// ackStats takes each agent's first acknowledgement after the kill. It returns the longest delay, and the number of agents
-// without an acknowledgement within limit.
+// ackStats evaluates the times at which the agents got their first acknowledgement after the coordinator was killed. It returns
+// the longest delay, and the number of agents that got no acknowledgement within the time limit.
 func ackStats(first []time.Time, killed time.Time, limit time.Duration) (last time.Duration, late int) {
 	for _, at := range first {
 		if at.IsZero() || at.Sub(killed) > limit {

@@ -22,38 +22,38 @@ func newTotals(digits int) totals {
 	return totals{lag: hdrhistogram.New(1, histogramMax, digits), latency: hdrhistogram.New(1, histogramMax, digits)}
 }
 
-// record adds a duration in ns to a histogram of µs.
+// record converts a duration from ns to µs and adds it to the histogram h.
 func record(h *hdrhistogram.Histogram, ns int64) {
 	_ = h.RecordValue(min(max(ns/1000, 0), histogramMax)) // can't fail, because the value is clamped
 }
 
-// totals accumulates the attempts of a time interval.
+// totals contains statistics about the probe attempts in a time interval.
 type totals struct {
 	attempts, failed, missed int64
-	// commands is the CPU time of the commands of exec probes.
+	// commands is the CPU time used by the commands that exec probes run.
 	commands     time.Duration
 	lag, latency *hdrhistogram.Histogram
 }
 
-// recorder accumulates the engine's attempts. An attempt counts if it ends in the measurement window, and its lag counts if it
-// was due in the window. A missed attempt counts one period after its due time, so even a window shorter than the period can
-// contain misses.
+// recorder collects statistics about the engine's attempts. An attempt is counted if it ends in the measurement window. Its lag
+// (start delay) is counted if the attempt was due in the window. A missed attempt is counted one period after it was due.
+// Therefore, even a window that is shorter than the period can contain missed attempts.
 type recorder struct {
-	// period is the probe period in ns, or 0 in a closed loop.
+	// period is the probe period in ns. It is 0 if the engine probes as fast as possible.
 	period  int64
 	created time.Time
 
 	mu        sync.Mutex
 	schedules []schedule
-	// from and to are the start and end of the window. Each is 0 until it is reached.
+	// These fields are the start and end times of the measurement window. Each field is 0 until that time is reached.
 	from, to int64
 	window   totals
 	// finished is true once the result method has run. Later attempts don't change the window's totals.
 	finished bool
-	// recent covers the time since the last sample. The measured process scans it every second, so its histograms have one digit
-	// less and a tenth of the size.
+	// recent contains the totals since the last sample. Its histograms are scanned every second, inside the process that is being
+	// measured. To keep that cheap, they have one digit less precision, which makes them ten times smaller.
 	recent totals
-	// all counts every attempt, including those outside the window.
+	// all is the total number of attempts, including attempts outside the measurement window.
 	all int64
 }
 
@@ -66,7 +66,8 @@ func newRecorder(probes int, period time.Duration) *recorder {
 // nanos converts t to Unix nanoseconds using the monotonic clock, so that a change of the system time does not appear as lag.
 func (r *recorder) nanos(t time.Time) int64 { return r.created.UnixNano() + int64(t.Sub(r.created)) }
 
-// podUID returns a UUID that encodes the probe index i. The prober derives a probe's phase from the UID, so the seed changes the phases.
+// podUID returns a UUID that encodes the probe index i and the seed. The prober uses the UID to choose when a probe runs within
+// its period. A different seed therefore gives a different schedule.
 func podUID(i int, seed uint64) string {
 	return fmt.Sprintf("%08x-6d75-4573-8465-%012x", i, seed&(1<<48-1))
 }
@@ -136,14 +137,15 @@ func (r *recorder) begin(at time.Time) {
 	r.from = r.nanos(at)
 }
 
-// end closes the measurement window. Attempts that are still running can add their lag later.
+// end closes the measurement window. If an attempt is still running, its lag can still be recorded when it finishes.
 func (r *recorder) end(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.to = r.nanos(at)
 }
 
-// result finalizes and returns the window's totals. For a probe that never ran, the argument is used as its first due time.
+// result finalizes and returns the totals of the measurement window. If a probe never ran, its first attempt is assumed to have
+// been due at the given time.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -166,7 +168,7 @@ func (r *recorder) total() int64 {
 	return r.all
 }
 
-// sample stores the totals since the previous call in s, and resets them.
+// sample copies the totals that were collected since the previous call into s. It then resets these totals.
 func (r *recorder) sample(s *Sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -181,8 +183,9 @@ func (r *recorder) sample(s *Sample) {
 // ms converts a histogram value from µs to ms.
 func ms(us int64) float64 { return float64(us) / 1000 }
 
-// spread returns the number of probes in the fullest slot of the period, divided by the mean. 1 means a perfectly even schedule,
-// and 0 means that no probe is scheduled.
+// spread measures how evenly the probes are scheduled. It divides the period into time slots of the given length, and counts the
+// probes in each slot. It returns the highest count divided by the mean count. The result is 1 for a perfectly even schedule, and
+// 0 if no probe is scheduled.
 func (r *recorder) spread(slot time.Duration) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -203,8 +206,9 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
-// correctOmission corrects closed-loop latencies for coordinated omission. For each attempt that took longer than interval (in
-// µs), it adds the attempts that a constant rate would have started during that time.
+// correctOmission corrects the latencies of a closed loop for "coordinated omission": a slow attempt keeps further attempts from
+// starting, so too few slow attempts are recorded. For each attempt that took longer than the interval (in µs), it adds the
+// attempts that would have started during that time at a constant rate.
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := newHistogram()
 	for _, bar := range h.Distribution() {

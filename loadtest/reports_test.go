@@ -14,7 +14,7 @@ func aMachine() Machine {
 	}
 }
 
-// wave returns values that oscillate around mean.
+// wave returns the i-th value of a sine wave around the given mean.
 func wave(mean float64, i int) float64 { return mean * (1 + 0.2*math.Sin(float64(i)/3)) }
 
 // aCurve returns a latency distribution with a long tail.
@@ -57,7 +57,8 @@ func aResultOf(period time.Duration) *Result {
 	return r
 }
 
-// aFailoverResult returns a result with moves of both classes, with and without overlap.
+// aFailoverResult returns a result in which both fast and fenced pods moved. In some of the moves, the old and new instances ran
+// at the same time.
 func aFailoverResult() *FailoverResult {
 	r := &FailoverResult{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3,
 		Pods: 3, Rounds: 2, Lease: 5, Seed: 1, Losses: []Loss{

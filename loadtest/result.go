@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Result is the result of a probe test. Most figures are medians over the runs. Missed and Failed are sums, and the maximum lag
-// and latency cover all runs. The JSON form always has the same keys, with null for figures that don't apply.
+// Result is the result of a probe test. Most values are the median of all runs. Missed and Failed are sums, and the maximum lag
+// and latency are the highest values of any run. The JSON form always has the same keys, with null for values that don't apply.
 type Result struct {
 	// Test is "probes".
 	Test    string  `json:"test"`
@@ -19,8 +19,8 @@ type Result struct {
 
 	// ProbesPerSecond is the rate of attempts that finished in the measurement window.
 	ProbesPerSecond float64 `json:"probes_per_second"`
-	// CPU is the engine's user and system time per attempt, in µs. For exec probes only, CPUPods is the additional time of
-	// supervisors and containers, and CPUCommands is the commands' part of that.
+	// CPU is the engine's user and system time per attempt, in µs. The other two fields are set only for exec probes. CPUPods is
+	// the additional time that supervisors and containers used. CPUCommands is the part of CPUPods that the probe commands used.
 	CPU         float64  `json:"cpu_us_per_probe"`
 	CPUPods     *float64 `json:"pods_cpu_us_per_probe"`
 	CPUCommands *float64 `json:"commands_cpu_us_per_probe"`
@@ -28,19 +28,22 @@ type Result struct {
 	RSS       int64 `json:"rss_bytes"`
 	Anon      int64 `json:"anon_bytes"`
 	AnonEmpty int64 `json:"anon_empty_bytes"`
-	// Lag is the delay from an attempt's due time to its start, and includes attempts that never started. Due times are one
-	// period apart, counted from the probe's first attempt. The values are nil in a closed loop.
+	// Lag is how late attempts started, compared with their due times. It includes attempts that never started. A probe is due
+	// once per period, counted from its first attempt. The values are nil if ClosedLoop is true.
 	Lag latencies `json:"lag_ms"`
-	// Latency is how long attempts took. In a closed loop it is corrected for coordinated omission.
+	// Latency is how long attempts took. If ClosedLoop is true, it is corrected for the attempts that a slow attempt kept from
+	// starting ("coordinated omission").
 	Latency latencies `json:"latency_ms"`
-	// Missed counts attempts that did not start within one period of their due time. It is nil in a closed loop.
+	// Missed counts the attempts that did not start within one period after they were due. It is nil if ClosedLoop is true.
 	Missed *int64 `json:"missed"`
 	// Failed counts unsuccessful attempts, including those on deliberately failing targets.
 	Failed int64 `json:"failed"`
-	// ConnectionsPerAttempt cross-checks the engine's count against the targets' count. It is only approximately 1, because
-	// attempts canceled at shutdown are not reported. It is nil unless the test started the targets.
+	// ConnectionsPerAttempt is the number of connections that the targets accepted, divided by the number of attempts that the
+	// engine reported. It is only approximately 1, because the engine does not report attempts that are canceled at shutdown. It
+	// is set only if the test started the targets.
 	ConnectionsPerAttempt *float64 `json:"connections_per_attempt"`
-	// SlotMaxOverMean is the number of probes in the fullest slot of the period, divided by the mean. It is nil in a closed loop.
+	// SlotMaxOverMean shows how evenly the probes are spread over the time slots of a period. It is the number of probes in the
+	// fullest slot, divided by the mean number per slot. It is nil if ClosedLoop is true.
 	SlotMaxOverMean *float64 `json:"slot_max_over_mean"`
 	Targets         int      `json:"targets"`
 	// Period is the configured period, or 0 for a closed loop. EnginePeriod is the period that the probes actually had.
@@ -49,8 +52,8 @@ type Result struct {
 	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`
 	WarmUp   float64 `json:"warmup_seconds"`
-	// ClosedLoop means that the engine probed as fast as possible. Saturated means that it could not keep up with the schedule. A
-	// closed loop that is not saturated needs more targets.
+	// ClosedLoop means that the engine probed as fast as possible. Saturated means that the engine could not keep up with the
+	// schedule. If ClosedLoop is true and Saturated is false, the test needs more targets to find the engine's limit.
 	ClosedLoop  bool   `json:"closed_loop"`
 	Saturated   bool   `json:"saturated"`
 	InFlight    int    `json:"in_flight_limit"`
@@ -61,7 +64,8 @@ type Result struct {
 	Body        int    `json:"body_bytes"`
 	Seed        uint64 `json:"seed"`
 	Interrupted bool   `json:"interrupted"`
-	// Runs has the figures of each run. Spread has the range of the main figures, by JSON name.
+	// Runs contains the measurements of each run. Spread contains the minimum and maximum of the main measurements, with their
+	// JSON names as keys.
 	Runs   []RunFigures      `json:"runs"`
 	Spread map[string]Spread `json:"spread"`
 
@@ -76,7 +80,7 @@ type latencies struct {
 	Max *float64 `json:"max"`
 }
 
-// RunFigures contains the figures of one run.
+// RunFigures contains the measurements from one run of a probe test.
 type RunFigures struct {
 	ProbesPerSecond float64  `json:"probes_per_second"`
 	CPU             float64  `json:"cpu_us_per_probe"`
@@ -91,13 +95,13 @@ type RunFigures struct {
 	Duration        float64  `json:"duration_seconds"`
 }
 
-// Spread is the range of a figure over all runs.
+// Spread is the minimum and maximum of a measurement across all runs.
 type Spread struct {
 	Min float64 `json:"min"`
 	Max float64 `json:"max"`
 }
 
-// median returns the median of a figure over the runs. There must be at least one run.
+// median uses the callback to get one value from each run, and returns the median of these values. There must be at least one run.
 func median[R any, T int64 | float64](runs []R, of func(*R) T) T {
 	all := make([]T, len(runs))
 	for i := range runs {
@@ -131,7 +135,8 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
 	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
-		// A low rate shows saturation only if attempts were late or missed. Otherwise few probes were due.
+		// A low rate means that the engine is overloaded only if attempts were also late or missed. Otherwise the rate is low
+		// because few probes were due.
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
 	}))
 	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), interrupted

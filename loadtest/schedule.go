@@ -17,20 +17,21 @@ type schedule struct {
 // dueResolution is the granularity of due times in ns. The engine starts attempts at multiples of it.
 const dueResolution = int64(prober.FineSlot)
 
-// dueAttempt is a scheduled attempt and its lag. It is missed if it did not start within one period.
+// dueAttempt contains the time at which an attempt was due, and how late it started. An attempt counts as missed if it did not
+// start within one period.
 type dueAttempt struct {
 	due, lag int64
 	missed   bool
 }
 
-// began records an attempt's start time and the lag that the engine reported for it. It calls emit for every attempt that was due
-// up to that time.
+// began records an attempt's start time and the lag that the engine reported. It calls the callback emit for every attempt that
+// was due up to that start time.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
-	if s.due == 0 || early > 0 { // an attempt can be up to one slot early, because the period may not be a multiple of the slot
+	if s.due == 0 || early > 0 { // the engine runs attempts in time slots, so an attempt can be up to one slot early
 		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round, because the engine's clock differs slightly
 	}
 	for ; at-s.due >= period; s.due += period {
@@ -40,7 +41,7 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	s.due += period
 }
 
-// ended calls emit for every attempt that was due before end and has not started.
+// ended calls the callback emit for every attempt that was due before the end time but has not started.
 func (s *schedule) ended(end, period int64, emit func(dueAttempt)) {
 	for ; s.due != 0 && s.due < end; s.due += period {
 		emit(dueAttempt{s.due, end - s.due, end-s.due >= period})

@@ -55,12 +55,12 @@ type scrapeJob struct {
 	CPU      int
 }
 
-// RunScraper implements the child process that starts blackbox_exporter and scrapes each probe once per period, evenly spread.
-// Unlike Prometheus, it disables compression, which favours the exporter.
+// RunScraper implements the child process that starts blackbox_exporter and requests each probe from it once per period. The
+// requests are spread evenly over the period. Unlike Prometheus, RunScraper disables compression, which saves the exporter work.
 //
-// It reads its job from in and writes the exporter's PID to out. It responds to each further line with the counts of probe
-// results, and returns when in is closed. The caller must be locked to the main thread, because the kernel kills the exporter
-// when the thread that started it exits.
+// RunScraper reads its job from the input and writes the exporter's PID to the output. It responds to each further input line
+// with the counts of probe results, and returns when the input is closed. The caller must be locked to the main thread, because
+// the kernel kills the exporter when the thread that started it exits.
 func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	lines := bufio.NewReader(in)
 	var j scrapeJob
@@ -141,7 +141,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		default:
 		}
 		if time.Now().After(limit) || !sleep(ctx, 20*time.Millisecond) {
-			e.stop() // also waits for the rest of its stderr
+			e.stop() // this also waits until all of the exporter's stderr has been read
 			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr)
 		}
 	}
@@ -172,7 +172,8 @@ type scraper struct {
 	successful, failed atomic.Int64
 }
 
-// run scrapes until ctx is canceled. It skips scrapes that are due while all workers are busy, as Prometheus skips overlapping scrapes.
+// run sends requests to the exporter until ctx is canceled. If all workers are busy when a request is due, the request is
+// skipped. Prometheus also skips scrapes that would overlap.
 func (s *scraper) run(ctx context.Context) {
 	work := make(chan int)
 	var all sync.WaitGroup

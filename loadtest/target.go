@@ -65,7 +65,7 @@ func (t Target) body() string { return strings.Repeat("ok\n", t.Body/3+1)[:t.Bod
 type Listening struct {
 	Kind string
 	Port int
-	// connections counts accepted connections, as an independent check of the prober's count.
+	// connections is the number of accepted connections. It is used to verify the number of attempts that the prober reports.
 	connections *atomic.Int64
 	run         func(ctx context.Context) error
 }
@@ -162,7 +162,7 @@ func selfSignedCert() (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// Serve opens the ports of all targets, calls ready, and serves until ctx is canceled.
+// Serve opens the ports of all targets and calls the callback ready. It then serves requests until ctx is canceled.
 func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var all []*Listening
@@ -182,8 +182,8 @@ func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error
 	return g.Wait()
 }
 
-// RunTargets implements the child process that serves the targets. It first writes the ports by kind as a line of JSON. It then
-// responds to each input line with the connection counts by kind, and returns when in is closed.
+// RunTargets implements the child process that serves the targets. It first writes a line of JSON with the port of each kind of
+// target. It then responds to each input line with the number of connections for each kind. It returns when the input is closed.
 func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -15,14 +15,14 @@ import (
 const (
 	// MaxBody is the largest response body of a target, in bytes. Probes don't read more than this.
 	MaxBody = 10240
-	// maxRequest limits the size of a request header in bytes. A longer header closes the connection.
+	// maxRequest limits the size of a request header in bytes. The server closes the connection if a header is longer.
 	maxRequest = 16 << 10
 	// maxIdle is the longest time between checks for cancellation.
 	maxIdle = 100 * time.Millisecond
 )
 
-// rawServer is a minimal single-threaded epoll server, because a target must use much less CPU than the prober. For HTTP, it
-// responds after the request header and closes the connection. For TCP, it closes the connection immediately.
+// rawServer is a single-threaded epoll server. It is kept minimal, because a target must use much less CPU than the prober. For
+// HTTP, it reads the request header, responds, and closes the connection. For TCP, it closes the connection immediately.
 type rawServer struct {
 	kind        string
 	port        int
@@ -31,9 +31,9 @@ type rawServer struct {
 	delay       time.Duration
 	listen      int
 	epoll       int
-	// heads buffers incomplete request headers by file descriptor.
+	// heads maps a file descriptor to the part of the request header that has arrived so far.
 	heads map[int][]byte
-	// waiting has the connections with a delayed response, ordered by due time.
+	// waiting lists the connections whose response is delayed. The connection that must be answered first is at the front.
 	waiting []delayedConn
 	buf     [maxRequest]byte
 }
@@ -133,7 +133,7 @@ func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
-			return // usually the backlog is empty; otherwise epoll reports the listener again
+			return // usually no connection is waiting; after any other error, epoll triggers a retry
 		}
 		r.connections.Add(1)
 		if r.kind == KindTCP || r.watch(fd) != nil {

@@ -29,10 +29,11 @@ type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// sent has the changes that the watch has not delivered yet. took has the latencies of delivered changes.
+	// The map sent contains the verdict changes that the watch has not delivered yet. The histogram took contains the latencies
+	// of the delivered changes.
 	sent map[probeKey]sentChange
 	took *hdrhistogram.Histogram
-	// recent has the latencies since the last sample.
+	// recent contains the latencies that were recorded since the last sample.
 	recent *hdrhistogram.Histogram
 	synced bool
 }
@@ -136,7 +137,7 @@ func (w *watcher) reset() {
 	w.recent.Reset()
 }
 
-// sample stores the latencies since the previous call in s.
+// sample fills s with the latencies that were recorded since the previous call.
 func (w *watcher) sample(s *IngestSample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,7 +145,8 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times summarizes the latencies since reset, in ms. An undelivered change counts with its current age if that exceeds the median.
+// times summarizes the latencies that were recorded since the last reset, in ms. If an undelivered change has already waited
+// longer than the median latency, its waiting time is included.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -18,7 +18,8 @@ import (
 const (
 	// repeats is the number of pods or containers in one sample.
 	repeats = 20
-	// largePods is the number of pods with many containers in one sample. muster runs one in 0.2 s, which is too short to measure well.
+	// largePods is the number of large pods (pods with many containers) in one sample. A single pod is not enough, because muster
+	// runs it in 0.2 s, which is too short to measure well.
 	largePods = 4
 	// settle is the time allowed for a runtime's background work, such as garbage collection.
 	settle = 500 * time.Millisecond
@@ -31,7 +32,8 @@ const (
 	terminationLog = "/dev/termination-log"
 )
 
-// A driver has the operations that both runtimes implement. Images, pods and containers are identified by the IDs that it returns.
+// A driver provides the operations that both runtimes implement. Its methods return IDs for images, pods and containers, and
+// later calls take these IDs as arguments.
 type driver interface {
 	daemonPID() int
 	pull(ctx context.Context, ref string) (image string, err error)
@@ -40,7 +42,7 @@ type driver interface {
 	removePod(ctx context.Context, pod string) error
 	start(ctx context.Context, pod, name, image string, argv ...string) (container string, err error)
 	kill(ctx context.Context, container string) error
-	// wait and exec fail unless the exit code is 0.
+	// The methods wait and exec return an error if the exit code is not 0.
 	wait(ctx context.Context, container string) error
 	exec(ctx context.Context, container string, argv ...string) error
 }
@@ -52,8 +54,8 @@ func checkExit(code int32) error {
 	return nil
 }
 
-// drivers has the function that starts each runtime, with its daemon in the given cgroup v2 directory. The runtime is killed when
-// the job's PID namespace ends.
+// drivers maps the name of a runtime to the function that starts it. The function puts the runtime's daemon into the given cgroup
+// v2 directory. The runtime is killed when the job's PID namespace ends.
 var drivers = map[string]func(ctx context.Context, j job, daemonCgroup string) (driver, error){
 	"muster": startMuster, "containerd": startContainerd,
 }
@@ -66,7 +68,7 @@ type bench struct {
 	job
 	driver
 	group cgroup.Group
-	// nginx is the ID of the image of all containers.
+	// nginx is the ID of the image that all containers use.
 	nginx   string
 	samples []sample
 }
@@ -172,7 +174,7 @@ func (b *bench) runAndKill(ctx context.Context, pod, name string) error {
 	return b.kill(ctx, id)
 }
 
-// runPod creates a pod with one container, runs n more containers in it one after the other, and removes it.
+// runPod creates a pod with one container. It then runs n more containers in the pod, one after the other, and removes the pod.
 func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 	pod, _, err := b.startIdlePod(ctx)
 	if err != nil {
@@ -186,8 +188,8 @@ func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 	return b.removePod(ctx, pod)
 }
 
-// measureContainer subtracts the cost of a small pod from that of a large one. muster removes a container only with its pod,
-// and the difference includes that work.
+// measureContainer measures the cost of a container by subtracting the cost of a small pod from the cost of a large pod. It
+// measures whole pods in order to include the cost of removal, because muster removes containers only together with their pod.
 func (b *bench) measureContainer(ctx context.Context) error {
 	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
 	killCPU, killElapsed, killErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
@@ -256,8 +258,9 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	return err
 }
 
-// helperMemory returns the private memory of the runtime's processes in MiB, without the daemon and the containers' commands. It
-// fails if a process is outside the cgroup, because its CPU time would be missing from the results.
+// helperMemory returns the private memory of the runtime's processes, in MiB. The daemon and the containers' commands are not
+// included. helperMemory fails if a process is outside the cgroup, because the CPU time of that process would be missing from the
+// results.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {
@@ -290,7 +293,7 @@ func (b *bench) helperMemory() (sum float64, err error) {
 	return sum, nil
 }
 
-// memory is the sum of the fields of a process's smaps_rollup that start with prefix, in MiB.
+// memory reads /proc/PID/smaps_rollup and adds up the fields whose names start with prefix. The result is in MiB.
 func memory(pid int, prefix string) (sum float64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
 	for line := range strings.Lines(string(text)) {

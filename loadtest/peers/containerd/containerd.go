@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 )
 
-// containerdConfig has the differences from containerd's defaults. Its state and socket are in the job's private /run.
+// containerdConfig contains the settings that differ from containerd's defaults. containerd keeps its state and socket in /run,
+// which is private to the job.
 const containerdConfig = `version = 2
 root = "%[1]s/root"
 [plugins."io.containerd.internal.v1.opt"]
@@ -32,13 +33,13 @@ conf_dir = "%[1]s/cni"
 discard_unpacked_layers = true # as muster does
 `
 
-// pollInterval is the time between requests for a status. containerd 1.6 has no events in the CRI.
-// It is long, so that one request is usually enough: each one costs containerd CPU time.
+// pollInterval is the time between status requests. Polling is needed because containerd 1.6 does not send events through the
+// CRI. Each request adds to containerd's CPU time, so the interval is long enough that one request usually suffices.
 const pollInterval = 150 * time.Millisecond
 
 var namespaces = &cri.NamespaceOption{Network: cri.NamespaceMode_NODE, Pid: cri.NamespaceMode_CONTAINER}
 
-// containerd drives a containerd through the CRI, as the kubelet does. The client's own work is not measured.
+// containerd controls the containerd daemon through the CRI, as the kubelet does. The work of this client is not measured.
 type containerd struct {
 	job     job
 	pid     int

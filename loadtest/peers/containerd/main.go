@@ -28,15 +28,15 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 )
 
-// jobCommand is the first argument of a child process. The second is its job, in JSON.
+// jobCommand is the first argument of a child process. The second argument is the child's job, encoded as JSON.
 const jobCommand = "job"
 
 // A job is one benchmark of one runtime.
 type job struct {
 	Runtime, Benchmark string
-	// Dir has the runtime's data. The jobs of one round share it.
+	// Dir is the runtime's data directory. Within a round, all jobs of a runtime use the same directory.
 	Dir string
-	// Cgroup contains all processes of the runtime and its containers. It is a path in every hierarchy.
+	// Cgroup is the path of the cgroup that contains the runtime and its containers. The same path is used in every cgroup hierarchy.
 	Cgroup string
 	// Registry is HOST:PORT.
 	Registry string

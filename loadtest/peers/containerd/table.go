@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// A sample is one round's value for a row of the table.
+// A sample is a value that was measured in one round. Row names the table row to which it belongs.
 type sample struct {
 	Row   string
 	Value float64

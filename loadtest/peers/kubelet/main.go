@@ -127,7 +127,7 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 	}
 	recorder := record.NewBroadcaster(record.WithContext(ctx)).NewRecorder(legacyscheme.Scheme, v1.EventSource{Component: "kubelet"})
 	liveness, readiness, startup := results.NewManager(), results.NewManager(), results.NewManager()
-	go func() { // drain updates like the kubelet's sync loop, or the probe workers would block
+	go func() { // read the updates as the kubelet does; otherwise the probe workers would block
 		for {
 			select {
 			case <-ctx.Done():
@@ -139,7 +139,8 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 			}
 		}
 	}()
-	// Add the pods right after creating the manager. It only spreads probes that are added during its first period.
+	// Add the pods right after creating the manager. The manager spreads the start times of probes only if they are added within
+	// one probe period of its creation.
 	manager := prober.NewManager(statuses, liveness, readiness, startup, nil, recorder)
 	for _, p := range all {
 		manager.AddPod(ctx, p)
@@ -147,7 +148,7 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 	return func() (map[string]int64, error) { return attempts(registry) }
 }
 
-// running reports that every pod may have running containers.
+// running is a stub for the status manager. It reports that every pod may have running containers.
 type running struct{}
 
 func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }
@@ -191,7 +192,7 @@ func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
 	}
 }
 
-// attempts reads the attempt counts by result from the probe manager's metrics.
+// attempts returns the number of attempts for each probe result. It reads these numbers from the probe manager's metrics.
 func attempts(registry metrics.KubeRegistry) (map[string]int64, error) {
 	families, err := registry.Gather()
 	if err != nil {

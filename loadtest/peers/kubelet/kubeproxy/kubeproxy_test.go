@@ -18,7 +18,7 @@ import (
 	"k8s.io/kubernetes/pkg/proxy/util"
 )
 
-// endpoints returns the four endpoints of a Service. shift replaces one of them.
+// endpoints returns the four endpoints of Service i. Increasing the argument shift by 1 replaces one of the endpoints.
 func endpoints(i, shift int) *discovery.EndpointSlice {
 	name := fmt.Sprint("s", i)
 	s := &discovery.EndpointSlice{
@@ -42,7 +42,7 @@ func cpu() (sum time.Duration) {
 	return sum
 }
 
-// TestWriteServices leaves its rules in the caller's network namespace.
+// TestWriteServices writes the nftables rules for Services. The rules remain in the caller's network namespace after the test.
 func TestWriteServices(t *testing.T) {
 	n, err := strconv.Atoi(os.Getenv("MUSTER_PEER_SERVICES"))
 	if err != nil {
@@ -67,7 +67,7 @@ func TestWriteServices(t *testing.T) {
 	before := cpu()
 	for i := range changes {
 		p.OnEndpointSliceUpdate(nil, endpoints(0, (i+1)%2))
-		p.OnEndpointSlicesSynced() // a partial sync, without the rate limit
+		p.OnEndpointSlicesSynced() // triggers a partial sync and bypasses the rate limit
 	}
 	fmt.Printf("kube-proxy with %d Services: %v of CPU for a change\n", n, (cpu()-before)/changes)
 }
