@@ -106,7 +106,8 @@ func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget deletes the series of a removed probe. If another probe shares its histogram, that probe inherits the counts.
+// Forget deletes the series of a removed probe. If another probe has the same histogram labels, the histogram counts are added to
+// that probe.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -132,7 +133,7 @@ func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	}
 }
 
-// Lag records how late an attempt started.
+// Lag records the delay between the scheduled and the actual start of a probe attempt.
 func (m *metrics) Lag(d time.Duration) { m.lag.Record(context.Background(), d.Seconds()) }
 
 // podSeries is a copy of a probe's counters, with the name of its pod.
@@ -141,7 +142,8 @@ type podSeries struct {
 	series
 }
 
-// snapshot copies the counters, so that a slow scrape can't block probes. A shared histogram is merged into its first probe.
+// snapshot copies the counters, so that a slow scrape can't block probes. If several probes have the same histogram labels, their
+// histograms are added up in the copy of the first probe.
 func (m *metrics) snapshot() []podSeries {
 	m.mu.Lock()
 	defer m.mu.Unlock()

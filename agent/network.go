@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// openNetwork opens the allocator of pod addresses and, in host-gw mode, the pod network. In other modes it removes any pod network that
-// an earlier run has left.
+// openNetwork opens the allocator of pod addresses. In host-gw mode, it also opens the pod network. In other modes, it removes
+// any pod network that an earlier agent process has left behind.
 func (a *Agent) openNetwork(context.Context) (err error) {
 	routed := a.networkMode == spec.NetworkHostGW
 	a.podIPs, err = network.Open(network.Config{

@@ -23,12 +23,14 @@ import (
 // MaxSlots is the highest slot number. Slot 0 is the page's header.
 const MaxSlots = 1023
 
-// ackWait limits how long Slot waits for the first deadline. The acknowledgement normally arrives within milliseconds.
+// ackWait limits how long Slot waits for the coordinator to acknowledge a renewal, which gives a new pod its first deadline. The
+// acknowledgement normally arrives within milliseconds.
 const ackWait = time.Second
 
 // Errors returned by Slot.
 var (
-	// ErrNotAssigned means that the current session has not assigned the binding, or that its deadline is too close to start it.
+	// ErrNotAssigned means that the current session has not assigned the binding, or that too little time is left before the
+	// binding's deadline to start the pod.
 	ErrNotAssigned = errors.New("not assigned by the current session")
 	// ErrNoSlot means that every slot is taken.
 	ErrNoSlot = fmt.Errorf("all %d slots of the fence page are taken", MaxSlots)
@@ -36,7 +38,7 @@ var (
 
 // Page is the fence page, implemented by supervisor.MappedPage. Times are readings of CLOCK_BOOTTIME.
 type Page interface {
-	// Assign gives a slot to an epoch and clears its deadline. Epoch 0 frees the slot.
+	// Assign reserves a slot for the binding with the given epoch, and clears the slot's deadline. If epoch is 0, it frees the slot.
 	Assign(slot int, epoch int64)
 	SetDeadline(slot int, at time.Duration)
 	// Deadline returns the slot's deadline, or 0 if the slot belongs to another epoch.
@@ -61,7 +63,8 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the fence page on which the slot was assigned. It differs from the current page after a replacement.
+	// page is the fence page on which the slot was assigned. If the fence page has been replaced since then, this field still
+	// refers to the old page.
 	page Page
 }
 
@@ -169,7 +172,8 @@ func (l *Lease) Sent(session int64, n uint64) {
 	l.holder.Sent(session, n, l.cfg.Now())
 }
 
-// Acked extends the deadlines of the assigned pods to ttl after renewal n was sent.
+// Acked handles the acknowledgement of renewal n. It extends the deadlines of the assigned pods to the send time of that renewal
+// plus ttl.
 func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,8 +186,8 @@ func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = make(chan struct{})
 }
 
-// putLocked writes a binding's deadline to the page, if it has one. If the page was replaced, it first assigns the slot again.
-// That is safe because a page is only replaced while no supervisor is running.
+// putLocked writes the binding's deadline, if there is one, to the fence page. If the page was replaced, putLocked first assigns
+// the same slot on the new page. That is safe because a page is only replaced while no supervisor is running.
 func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	page := l.cfg.Page()
 	if page != h.page {
@@ -195,8 +199,8 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	}
 }
 
-// Assign adds fenced bindings to the session's assignments, or replaces them if full is set. They get a deadline with the next
-// acknowledgement.
+// Assign adds fenced bindings to the session's assignments. If full is true, the bindings replace all earlier assignments. New
+// bindings get their deadline with the next acknowledgement.
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -215,8 +219,9 @@ func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.forgetLocked()
 }
 
-// Slot returns the fence page slot of an assigned binding that has enough time left to start. The slot stays the same until
-// Release. If necessary, Slot waits up to ackWait for an acknowledgement to extend the deadline.
+// Slot returns a binding's slot on the fence page. The binding must be assigned, and its deadline must leave enough time to start
+// the pod. If necessary, Slot waits up to ackWait for an acknowledgement to extend the deadline. The binding keeps its slot until
+// Release is called.
 func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
 	wait := time.NewTimer(ackWait)
 	defer wait.Stop()
@@ -238,8 +243,8 @@ func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 	}
 }
 
-// trySlot is like Slot but does not wait. If the binding only lacks a late enough deadline, it returns a channel that is closed
-// at the next acknowledgement.
+// trySlot is like Slot but does not wait. If the binding is assigned but its deadline is missing or too close, trySlot also
+// returns a channel that is closed at the next acknowledgement.
 func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -256,7 +261,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		return h.slot, nil, nil
 	}
 	for i := 1; i <= MaxSlots; i++ {
-		// An armed slot may belong to a supervisor that has not been adopted yet.
+		// If a slot has a running kill timer, it may belong to a supervisor that the agent has not adopted yet.
 		if l.taken[i] || page.Armed(i) > now {
 			continue
 		}

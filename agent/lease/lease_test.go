@@ -281,7 +281,7 @@ func TestSlotsAreUniqueUntilExhausted(t *testing.T) {
 
 func TestSlotArmedByUnknownSupervisorIsSkipped(t *testing.T) {
 	b := newFixture(t)
-	b.page.armed[1] = t0 + time.Second // armed by a supervisor from before the agent restarted
+	b.page.armed[1] = t0 + time.Second // a supervisor set this kill timer before the agent restarted
 	b.session(web)
 	if slot := b.slot(web); slot != 2 {
 		t.Errorf("slot %d", slot)

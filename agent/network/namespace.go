@@ -25,7 +25,7 @@ func InNamespace(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			runtime.UnlockOSThread() // a thread that stays locked is terminated with its goroutine
+			runtime.UnlockOSThread() // if switching back failed, the thread stays locked and Go terminates it
 		}
 		done <- err
 	}()

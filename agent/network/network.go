@@ -73,7 +73,7 @@ type Config struct {
 	Node int
 	// NodeAddress returns the node's own address, used when Node is 0.
 	NodeAddress func() string
-	// Flat allocates addresses from the CIDR passed to Use. Node and NodeAddress are then ignored.
+	// Flat, if true, makes the allocator take addresses from the CIDR that is passed to Use. Node and NodeAddress are then ignored.
 	Flat bool
 }
 
@@ -207,8 +207,9 @@ func decode(data []byte, f *file) error {
 	return nil
 }
 
-// Allocate returns the pod's current or recently released address, or else the lowest free address. It fails with ErrExhausted,
-// or with ErrNoNetwork before the pod CIDR is known. If the allocation cannot be saved, it is undone.
+// Allocate returns an address for the pod. If the pod has an address or has recently released one, it gets that address again.
+// Otherwise it gets the lowest free address. Allocate fails with ErrExhausted if no address is free, and with ErrNoNetwork if the
+// pod CIDR is not known yet. If the allocation cannot be saved, it is undone.
 func (a *Allocator) Allocate(uid string) (string, error) {
 	if a.cfg.Node == 0 && !a.cfg.Flat {
 		return a.cfg.NodeAddress(), nil
@@ -257,8 +258,8 @@ func (a *Allocator) pickLocked(uid string, now time.Time) (uint16, error) {
 	return 0, fmt.Errorf("%w: all %d from %s to %s are taken", ErrExhausted, a.capacity(), a.addressLocked(1), a.addressLocked(a.capacity()))
 }
 
-// Claim records that a running pod uses address. It returns false if the address is allocated to another pod. Addresses outside
-// this node's range are accepted but not recorded.
+// Claim records that a running pod uses the given address. It returns false if the address is allocated to another pod. Addresses
+// outside this node's range are accepted but not recorded.
 func (a *Allocator) Claim(uid, address string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -28,9 +28,11 @@ type ProbeCost struct {
 	spent           map[spec.ProbeKind]ProbeUsage
 }
 
-// Check compares the cumulative usage of an instance's probes with that of the previous check. It returns a warning if the probes
-// used more than percent of the milliCPU limit, at most once per costWarningInterval. It ignores calls within CostWindow of the
-// previous check. A new instance starts a new measurement.
+// Check computes how much CPU an instance's probes have used since the previous check. It returns a warning if that is more than
+// the given percentage of the CPU limit, milliCPU. It warns at most once per costWarningInterval.
+//
+// Check does nothing if less than CostWindow has passed since the previous check. If the instance has changed, the measurement
+// starts again.
 func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKind]ProbeUsage, milliCPU int64, percent int) (Event, bool) {
 	over := now.Sub(p.since)
 	if instance == p.instance && over < CostWindow {

@@ -10,7 +10,8 @@ import (
 // DetailRequest requests data for an instance's termination record. The caller supplies it through Machine.AddDetails.
 type DetailRequest struct {
 	Container, Instance string
-	// Probe selects the probe whose last attempts are needed. Zero requests the instance's last measured memory use instead.
+	// Probe selects the probe whose last attempts are needed. If Probe is zero, the request is for the instance's last measured
+	// memory use.
 	Probe spec.ProbeKind
 }
 
@@ -35,7 +36,7 @@ func (c *container) recordStop(now time.Time, g time.Duration, why string, probe
 	return true
 }
 
-// recordTermination appends a termination record for the instance, unless one exists.
+// recordTermination appends a termination record for the instance, unless its termination is already recorded.
 func (c *container) recordTermination(in *Instance) {
 	if n := len(c.Terminations); n > 0 && c.Terminations[n-1].Attempt >= in.Attempt {
 		return

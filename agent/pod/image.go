@@ -18,12 +18,14 @@ const (
 // pullErrorShown is how long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
-// failoverRecovery is how long restarts count as part of a failover. A pod that has moved often crashes until its dependencies are back.
+// failoverRecovery is the period after a failover during which restarts still count as recovery from it. A pod that has just
+// moved may crash repeatedly until its dependencies are available again.
 const failoverRecovery = 5 * time.Minute
 
 // pull tracks the image pull for a container's next start. It is not persisted, so a restarted agent pulls again without back-off.
 type pull struct {
-	// imageID is set once the image is ready. Starting the container clears it, so that the pull policy applies to every start.
+	// imageID is set once the image is ready. It is cleared when the container starts, so that the pull policy applies again to
+	// the next start.
 	imageID string
 	// The next pull starts at failedAt + delay. Before the first failure, delay is 0.
 	failedAt time.Time
@@ -47,13 +49,13 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
-// keepsOrder reports whether later containers must wait for this container's pull. That is the case for its first start in a
-// sandbox, unless an attempt has failed.
+// keepsOrder reports whether the containers after this one in the spec must wait while its image is pulled. They wait only for
+// its first start in a sandbox, and only if no earlier pull or start has failed.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }
 
-// planPulls pulls the images of all due containers in parallel.
+// planPulls plans image pulls for all containers that are about to start. The pulls run in parallel.
 func (m *Machine) planPulls(now time.Time, w *Desired, due []*spec.Container, plan *Plan) {
 	for _, sc := range due {
 		c := m.containers[sc.Name]

@@ -50,7 +50,8 @@ func (m *Machine) initFailed(w *Desired) bool {
 	return false
 }
 
-// finished reports whether no regular container is running or will run again. The sidecars must then stop (rule 9.3).
+// finished reports whether the pod's work is over: no regular container is running, and none will start again. The sidecars must
+// then stop (rule 9.3).
 func (m *Machine) finished(w *Desired) bool {
 	if m.initFailed(w) {
 		return true
@@ -69,7 +70,8 @@ func (m *Machine) markEnding(w *Desired) {
 	}
 }
 
-// due returns the containers to start now, in spec order. For containers in back-off it records an event and schedules a recheck.
+// due returns the containers to start now, in spec order. If a container must wait for its back-off, due records an event and
+// sets plan.Recheck to the end of the wait.
 func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due []*spec.Container) {
 	want := func(sc *spec.Container, c *container) {
 		if c.needsBackoff() {

@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deferralReportDelay is how long a restart is deferred before the status and an event show it. The coordinator usually allows it sooner.
+// deferralReportDelay is how long a restart must have been deferred before the status and an event report the deferral. Usually
+// the coordinator allows the restart within this time.
 const deferralReportDelay = time.Second
 
 // Limiter is the state of the restart limiter of the pod's Deployment; see coordinator/restartlimit. With the zero value, a
@@ -22,9 +23,10 @@ type Limiter struct {
 
 // Restarts is the pod's input to the restart limiter.
 type Restarts struct {
-	// DeferredSince is when the oldest waiting restart was deferred, or zero if none is waiting.
+	// DeferredSince is the time at which the oldest waiting restart was deferred. It is zero if no restart is waiting.
 	DeferredSince time.Time
-	// Last is the time of the last liveness restart while the limiter was on, or zero.
+	// Last is the time of the latest restart that a liveness probe caused while the limiter was on. It is zero if there was no
+	// such restart.
 	Last time.Time
 	// Live means that every restarted container has passed its liveness probe since its restart.
 	Live bool

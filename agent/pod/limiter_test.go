@@ -183,7 +183,7 @@ func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	}
 }
 
-// Two machines get the same input. The one whose limiter is off or allows restarts must behave like the one without a limiter.
+// Several state machines get the same input, but different limiter states. As long as the limiter is off, they must all behave the same.
 func TestInactiveLimiterChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var worlds []*world

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The retry constants set the delay after a failed action. resync is how often an unready container gets an extra readiness probe
-// if nothing changes.
+// The retry constants set the delay after a failed action. The constant resync is the interval at which an unready container gets
+// an extra readiness probe while the pod's state does not change.
 const (
 	retryFirst  = time.Second
 	retryMax    = 30 * time.Second
@@ -32,7 +32,7 @@ type Machine struct {
 	status     spec.PodStatus
 	stopped    bool
 	// fenced means that the lease expired and the pod waits for a new assignment. fencedSandbox is the creation time of the
-	// affected sandbox, so that each expiry is handled once.
+	// sandbox that was running then. It prevents the same expiry from being handled twice.
 	fenced        bool
 	fencedSandbox time.Time
 	// evicted is the status message of a pod that the node has terminated permanently. evictedReason, if set, replaces ReasonEvicted.
@@ -41,7 +41,7 @@ type Machine struct {
 	mayHaveStarted bool
 	// rebuild means that the sandbox must be removed before any container starts.
 	rebuild bool
-	// resetting means that RestartAllContainers is still stopping containers, so none may start.
+	// resetting is true while a RestartAllContainers action is still stopping containers. No container may start during that time.
 	resetting bool
 	// unassigned marks a fenced pod that was loaded from disk. It gets no new sandbox until a session assigns it.
 	unassigned  bool
@@ -84,7 +84,8 @@ type container struct {
 	role role
 	// ending is set for a sidecar whose pod has finished.
 	ending bool
-	// restored is the status from before the agent restarted. It only applies to the instance with the same ID (rule 11.3).
+	// restored is the container's status from before the agent restarted. It is only used while its ID matches the ID of the
+	// current instance (rule 11.3).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -96,7 +97,8 @@ type container struct {
 	// stillDeferred is set if the current call of Decide has deferred the restart again.
 	deferredSince                   time.Time
 	deferralReported, stillDeferred bool
-	// killed is the time of the last liveness kill, on the monotonic clock. It is zero if the agent has restarted since.
+	// killed is the time at which a failed liveness probe last killed the container, on the monotonic clock. It is zero if the
+	// agent has restarted since then.
 	killed time.Time
 	// preStopStarted is the ID of the instance whose preStop hook must not run again.
 	preStopStarted string
@@ -120,8 +122,9 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. m is the checkpoint to resume from, or nil for a new pod. first has each container's
-// restart count from earlier nodes and may be nil. If assigned is false, no sandbox is created before Reassigned is called.
+// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The map first contains
+// each container's restart count from earlier nodes, and may be nil. If assigned is false, no sandbox is created before
+// Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -187,7 +190,7 @@ func (m *Machine) Evict(why string) {
 	m.event(spec.EventWarning, ReasonEvicted, m.evicted, "")
 }
 
-// Idle reports whether no action is in flight, except image pulls, which do not touch the sandbox.
+// Idle reports whether all actions have finished. It ignores image pulls, because they do not touch the sandbox.
 func (m *Machine) Idle() bool {
 	for _, a := range m.inflight {
 		if a.Kind != PullImage {
@@ -197,7 +200,7 @@ func (m *Machine) Idle() bool {
 	return true
 }
 
-// Done records the result of an action. Later calls of Decide must not pass observations from before the action finished.
+// Done records the result of an action. Later calls of Decide must be given a state that was observed after the action finished.
 func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	a, ok := m.inflight[seq]
 	if !ok {
@@ -375,7 +378,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, wall(now), 137, 9, s.DeadReason
 		}
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
-		// If the runtime lists an older instance, the newest one has disappeared.
+		// The runtime lists only its latest instance of each container. If that is older than the recorded instance, the recorded
+		// instance has disappeared.
 		seen[in.Name] = c.Instance == nil || in.Attempt >= c.Instance.Attempt
 		m.observeInstance(now, c, in)
 		c.Sandbox = wall(s.CreatedAt)
@@ -463,7 +467,7 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	}
 }
 
-// endTime returns when the newest instance exited, on the monotonic clock.
+// endTime returns the time at which the newest instance exited, on the monotonic clock.
 func (c *container) endTime(now time.Time) time.Time {
 	if c.ended.IsZero() { // the instance exited before the agent restarted
 		c.ended = now.Add(-max(0, now.Sub(c.Instance.FinishedAt)))
@@ -636,8 +640,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// stop plans to stop a running instance with grace period g, or shortens the grace period of a stop in progress. probe is the
-// kind of probe that caused the stop, or 0.
+// stop plans to stop a running instance with the grace period g. If the instance is already stopping, the grace period can only
+// become shorter. The parameter probe is the kind of probe that caused the stop, or 0 if the cause was not a probe.
 func (m *Machine) stop(
 	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
 ) {
@@ -724,7 +728,7 @@ func (m *Machine) inOrder(w *Desired) iter.Seq2[*spec.Container, *container] {
 	}
 }
 
-// any reports whether match is true for at least one container.
+// any reports whether the function match returns true for at least one container.
 func (m *Machine) any(match func(*container) bool) bool {
 	for _, c := range m.containers {
 		if match(c) {
@@ -741,7 +745,7 @@ func (m *Machine) act(plan *Plan, a Action) {
 	plan.Actions = append(plan.Actions, a)
 }
 
-// pending reports whether an action of kind k is in flight for the named container. An empty name matches any.
+// pending reports whether an action of kind k is in progress for the named container. If name is empty, any action of that kind counts.
 func (m *Machine) pending(k ActionKind, name string) bool {
 	for _, a := range m.inflight {
 		if a.Kind == k && (name == "" || a.Container == name) {

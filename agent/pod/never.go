@@ -11,8 +11,8 @@ func (m *Machine) cannotRerun(w *Desired) bool {
 	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
 }
 
-// failInterrupted fails a pod that cannot be rerun, if it has lost its sandbox or must leave the node. As after an eviction, the
-// phase becomes Failed only when no container is running.
+// failInterrupted handles a pod with restartPolicy Never that may have started. If that pod has lost its sandbox or must leave
+// the node, it is marked as failed. As after an eviction, the phase becomes Failed only when no container is running.
 func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	if !m.cannotRerun(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return

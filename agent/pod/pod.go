@@ -90,23 +90,26 @@ type ProbeReport struct {
 // ActionKind is the type of an Action. Its value appears in logs and events.
 type ActionKind string
 
-// The kinds of action. Their comments refer to the fields of Action.
+// These are the kinds of action. Names such as Container, Attempt, ID and Grace in their comments are fields of Action.
 const (
 	// EnsureSandbox creates the sandbox.
 	EnsureSandbox ActionKind = "ensure sandbox"
-	// StartContainer starts instance number Attempt of Container.
+	// StartContainer starts a new instance of Action.Container, with the number Action.Attempt.
 	StartContainer ActionKind = "start container"
-	// StopContainer stops instance ID within Grace. A second action for the same instance shortens the grace period.
+	// StopContainer stops the instance Action.ID with the grace period Action.Grace. A second action for the same instance
+	// shortens the grace period.
 	StopContainer ActionKind = "stop container"
 	// RemoveSandbox kills any remaining processes and removes the sandbox.
 	RemoveSandbox ActionKind = "remove sandbox"
-	// RunPostStart runs the postStart hook of instance ID. The hook is canceled if the instance exits.
+	// RunPostStart runs the postStart hook of the instance Action.ID. The hook is canceled if the instance exits.
 	RunPostStart ActionKind = "run postStart hook"
-	// PullImage provides the image of Container according to its pull policy. Plan.CancelPulls cancels it.
+	// PullImage makes the image of Action.Container available, according to the container's pull policy. The action is canceled
+	// if Plan.CancelPulls is set.
 	PullImage ActionKind = "pull image"
 )
 
-// Action is an operation for the caller to execute. The machine does not repeat it before the caller passes its result to Machine.Done.
+// Action is an operation for the caller to execute. The caller must pass the result to Machine.Done. Until then, the Machine does
+// not plan the same action again.
 type Action struct {
 	// Seq identifies the action in Machine.Done.
 	Seq       int
@@ -115,7 +118,8 @@ type Action struct {
 	Attempt   int32
 	ID        string
 	Grace     time.Duration
-	// PreStop runs the preStop hook first. The hook's time counts against Grace, but the container always gets MinGrace after it.
+	// PreStop, if true, runs the preStop hook before the container is stopped. The hook's duration is subtracted from Grace, but
+	// the container always has at least MinGrace left to exit.
 	PreStop bool
 	// Urgent lets PullImage use the node's copy of the image if the registry is slow or down.
 	Urgent bool
@@ -181,7 +185,7 @@ type Probe struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted. Its verdict starts as unknown (rule 11.2).
 	Adopted bool
-	// ReportFirst requests a report of an instance's first verdict, even if it equals the initial value.
+	// ReportFirst makes the prober report an instance's first verdict, even if that verdict is the same as the initially assumed one.
 	ReportFirst bool
 	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
 	Deferred bool
@@ -206,7 +210,7 @@ type Plan struct {
 	Trigger []Probe
 	// DetailRequests must be fulfilled immediately with Machine.AddDetails.
 	DetailRequests []DetailRequest
-	// Recheck is when to call Decide again if nothing changes. Zero means never.
+	// Recheck is the time at which Decide must be called again, even if nothing has changed. If it is zero, no such call is needed.
 	Recheck time.Time
 }
 
@@ -239,13 +243,15 @@ type ContainerCheckpoint struct {
 	// PostStartDone is the ID of the instance whose postStart hook has finished. HookFailed is set if that hook failed.
 	PostStartDone string `json:"Hooked,omitempty"`
 	HookFailed    bool   `json:",omitempty"`
-	// LivenessKill is the time of the last liveness kill while the limiter was on. Recovered is set if the probe has passed since.
+	// LivenessKill is the time at which a failed liveness probe last killed the container while the restart limiter was on.
+	// Recovered is true if the probe has passed since then.
 	LivenessKill time.Time `json:",omitzero"`
 	Recovered    bool      `json:"Lived,omitzero"`
-	// MustRestart is the ID of an instance that muster stopped and that restarts regardless of its exit code (rule 8.1).
+	// MustRestart is the ID of an instance that muster has stopped. The container restarts regardless of that instance's exit
+	// code (rule 8.1).
 	MustRestart string `json:"Owed"`
-	// Reset is 1 + the attempt number of the instance that RestartAllContainers replaces, or 0. CausedReset is set if this
-	// container's exit triggered the restart.
+	// Reset identifies the instance that a RestartAllContainers action replaces. Its value is the instance's attempt number plus
+	// 1, or 0 if there is no such instance. CausedReset is true if this container's exit triggered the action.
 	Reset       int32 `json:",omitempty"`
 	CausedReset bool  `json:"Resetter,omitempty"`
 	Backoff     Backoff

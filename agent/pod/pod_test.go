@@ -247,7 +247,7 @@ func TestProbeKills(t *testing.T) {
 	}
 }
 
-// With the wall clock, a clock jump could look like a long run and reset the back-off.
+// If the back-off used the wall clock, a clock jump could make a container seem to have run long enough to reset the back-off.
 func TestBackoffUsesMonotonicClock(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.now = time.Now()
@@ -487,7 +487,8 @@ func TestFailedStartIsNotConfusedWithPreviousInstance(t *testing.T) {
 	}
 }
 
-// listedWhileItStarts sets up a restart that is still in flight but already listed by the runtime. It also returns the previous instance.
+// listedWhileItStarts sets up a container restart. The StartContainer action has not finished, but the runtime already lists the
+// new instance. The second result is the previous instance.
 func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 	t.Helper()
 	w := newWorld(t, onePod())

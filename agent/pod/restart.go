@@ -25,11 +25,11 @@ type Backoff struct {
 	Delay time.Duration
 	// Stamp is when the last restart began. It loses its monotonic reading when it is stored.
 	Stamp time.Time
-	// Attempt is the attempt number of the last restart. Retrying that same start adds no delay.
+	// Attempt is the attempt number of the last restart. If a start with this number is retried, the back-off does not apply again.
 	Attempt int32
 }
 
-// wait returns the remaining delay before the given attempt may start. ended is when the previous instance exited.
+// wait returns the remaining delay before the given attempt may start. The parameter ended is the exit time of the previous instance.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -37,7 +37,7 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records the start of an attempt and updates the delay. ended is when the previous instance exited.
+// begin records the start of an attempt and updates the delay. The parameter ended is the exit time of the previous instance.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start

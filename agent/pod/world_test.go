@@ -29,7 +29,7 @@ type world struct {
 	events  []string
 	triggers,
 	ids int
-	// fail has the failure to return for the next action of a kind.
+	// fail maps a kind of action to the failure that the next such action returns.
 	fail map[pod.ActionKind]pod.Result
 	// hold selects the kinds of action that are not completed immediately. They are collected in w.pending.
 	hold    map[pod.ActionKind]bool
@@ -188,7 +188,7 @@ func (w *world) exit(name string, code int32) {
 	w.ends[in.ID] = w.now
 }
 
-// after advances the time by d and calls step at each requested recheck.
+// after advances the time by d. On the way, it calls step at each time that Plan.Recheck requests.
 func (w *world) after(d time.Duration) pod.Plan {
 	w.t.Helper()
 	end := w.now.Add(d)

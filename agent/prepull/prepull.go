@@ -57,12 +57,13 @@ type entry struct {
 	pulled  bool
 }
 
-// New returns a Puller without images. event records an event about the node, and must not block.
+// New returns a Puller with an empty list of images. The callback event records an event about the node, and must not block.
 func New(store Store, event func(warning bool, reason, message string), log *slog.Logger) *Puller {
 	return &Puller{store: store, event: event, log: log, changed: make(chan struct{}, 1)}
 }
 
-// Set replaces the images. It does not block, and a running pull continues. Unchanged images keep their back-off.
+// Set replaces the list of images. It does not block, and does not cancel a pull that is in progress. Unchanged images keep their
+// back-off.
 func (p *Puller) Set(images []Image) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -77,7 +78,7 @@ func (p *Puller) Set(images []Image) {
 	wake.Notify(p.changed)
 }
 
-// Keeps reports whether name, a full image reference, is one of the standby images.
+// Keeps reports whether the given full image reference is in the list that was passed to Set.
 func (p *Puller) Keeps(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -25,7 +25,8 @@ import (
 // must wait.
 
 const (
-	// bufferSize must fit the response headers and MaxOutput bytes of the body. Otherwise net/http takes over.
+	// bufferSize is the size of the read buffer. If the response headers and the first MaxOutput bytes of the body do not fit,
+	// net/http finishes the attempt.
 	bufferSize = 16 << 10
 	// sweepInterval is how often the poller checks pending attempts for a canceled context.
 	sweepInterval = 50 * time.Millisecond
@@ -129,8 +130,8 @@ func address(host string, port int) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(ip.Unmap(), uint16(port)), true
 }
 
-// Begin starts an attempt on the fast path, if possible, and never blocks. done may be called before Begin returns. The attempt
-// takes at most the probe's timeout, and stops within 50 ms after ctx ends.
+// Begin starts an attempt on the fast path, if possible, and never blocks. The callback done may be called before Begin returns.
+// The attempt takes at most the probe's timeout, and stops within 50 ms after ctx ends.
 func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Result, Progress) {
 	to, ok := q.target()
 	if !ok || a.noFastPath || ctx.Err() != nil {
@@ -192,10 +193,11 @@ type conn struct {
 	read []byte
 	// err is the read or write error to pass on to net/http.
 	err error
-	// result is valid in stage finished.
+	// result is only valid once the attempt has finished.
 	result Result
 
-	// slot is the index in poller.slots, and next is the current stage. After poller.add, only the poller goroutine uses them.
+	// slot is the attempt's index in poller.slots, and the field next is its current stage. After poller.add, only the poller
+	// goroutine uses these two fields.
 	slot int32
 	next stage
 }
@@ -324,13 +326,13 @@ func (c *conn) finishConnect() stage {
 	return finished
 }
 
-// selfConnected reports whether the socket is connected to itself. This happens if the kernel picks the unused destination port
-// as the source port.
+// selfConnected reports whether the socket is connected to itself. This can happen if nothing listens on a local destination port
+// and the kernel picks that same port as the source port.
 func (c *conn) selfConnected() bool {
 	return c.to.Port() >= 1024 && localAddr(c.fd) == c.to // the kernel never picks a source port below 1024
 }
 
-// write sends the rest of the request. An error before the first byte is a connect error.
+// write sends the rest of the request. If an error occurs before any byte was sent, it is reported as a failure to connect.
 func (c *conn) write() stage {
 	for c.sent < len(c.request) {
 		switch n, err := write(c.fd, c.request[c.sent:]); {
@@ -388,7 +390,7 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// evaluate decides the next stage from the response received so far. full means that the buffer has no space left.
+// evaluate decides the next stage from the response received so far. The parameter full is true if the buffer has no space left.
 func evaluate(read []byte, full bool) (stage, Result) {
 	var head head
 	switch state := head.parse(read); {
@@ -508,7 +510,7 @@ func (w *poller) watch(c *conn, generation int32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
 }
 
-// takeSocket returns a spare socket that can connect to the address, or one with fd -1.
+// takeSocket returns a spare socket that can connect to the given address. If there is no such socket, the result's fd is -1.
 func (w *poller) takeSocket(to netip.AddrPort) (s socket) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -562,7 +564,7 @@ func (w *poller) serve() {
 	var swept time.Time
 	for w.armTimer(time.Now(), swept) {
 		n = 0
-		_ = raw.Read(poll) // the only error is the deadline, which triggers a sweep
+		_ = raw.Read(poll) // fails only at the deadline, and the code below then checks for timeouts
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
 		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
 			w.ended, swept = w.sweep(now, w.ended), now
@@ -572,7 +574,8 @@ func (w *poller) serve() {
 	}
 }
 
-// armTimer sets the time of the next sweep. It returns false if no attempt is pending, and serve must then exit.
+// armTimer sets the time of the next check for timed-out and canceled attempts. It returns false if no attempt is pending. The
+// serve goroutine must then exit.
 func (w *poller) armTimer(now, swept time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -592,7 +595,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the attempts that have epoll events. Attempts that stop waiting are appended to the ended slice.
+// step advances the attempts that have epoll events. If an attempt finishes or must be handed over to net/http, step appends it
+// to the slice ended.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()

@@ -48,8 +48,8 @@ func serialize(req *http.Request) ([]byte, bool) {
 	return b.Bytes(), true
 }
 
-// handOver lets net/http finish a request that the fast path started. sent is the number of request bytes already written, read
-// has the response bytes already received, and err is the socket error so far, if any.
+// handOver lets net/http finish a request that the fast path started. The last three parameters describe the progress so far: the
+// number of request bytes written, the response bytes received, and the socket's error, if any.
 func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
 	conn := &resumedConn{file: file, to: to, sent: sent, read: read, err: err, requestSent: make(chan struct{}), closed: make(chan struct{})}
 	ctx := context.WithValue(req.Context(), handoverKey{}, &handover{conn: conn})
@@ -58,7 +58,8 @@ func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPor
 
 type handoverKey struct{}
 
-// handover carries an open connection to the first dial of a request. Redirects dial normally.
+// handover passes an open connection to net/http, which uses it instead of dialing. Only the first request gets this connection.
+// Requests after a redirect open new connections.
 type handover struct {
 	once sync.Once
 	conn *resumedConn
@@ -84,8 +85,8 @@ type resumedConn struct {
 	read []byte
 	err  error // a socket error from before the handover, or nil
 
-	// requestSent is closed after net/http has written the request. Read waits for it, because net/http rejects an earlier
-	// response as unsolicited.
+	// requestSent is closed after net/http has written the request. Read waits for this channel, because net/http rejects a
+	// response that arrives before the request was written.
 	requestSent chan struct{}
 	closed      chan struct{}
 	closeOnce   sync.Once
@@ -183,8 +184,8 @@ const (
 	unsupported
 )
 
-// head is the parsed start of a simple HTTP response: one with a Content-Length and a final status that is not a redirect. size
-// counts the bytes of the status line and headers, and length counts those of the body.
+// head is the parsed start of a simple HTTP response. A simple response has a Content-Length and a final status that is not a
+// redirect. The field size counts the bytes of the status line and headers, and the field length counts the bytes of the body.
 type head struct {
 	size, status, length int
 }

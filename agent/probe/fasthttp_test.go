@@ -25,8 +25,8 @@ const (
 	endings
 )
 
-// rawServer starts a server that responds to every request with text, and returns its port. splits divides the response into
-// several writes, and ending selects how the connection ends.
+// rawServer starts a server that answers every request with the given text, and returns its port. The server sends the text in
+// pieces, whose sizes are listed in splits. The parameter ending selects how the connection ends.
 func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -82,12 +82,11 @@ var ephemeral = regexp.MustCompile(`(127\.0\.0\.1|\[::1\]):[0-9]+->`)
 // enough is a timeout that expires only if the server does not respond at all.
 const enough = 10 * time.Second
 
-// reusing is shared between tests, so that the fast path also runs on reused sockets.
+// reusing is an Attempter that several tests share, so that the fast path is also tested with reused sockets.
 var reusing = New(nil)
 
-// attemptOnBothPaths runs an attempt on the fast and the standard path and requires equal
-// results. If either may have timed out under load, it
-// retries with a longer timeout.
+// attemptOnBothPaths runs an attempt on the fast path and on the standard path, and checks that the results are equal. If they
+// differ and the timeout was short, the cause may be a busy machine, so it tries again with a longer timeout.
 func attemptOnBothPaths(t testing.TB, q *Request) Result {
 	t.Helper()
 	standard := New(nil)
@@ -209,7 +208,7 @@ func TestBothPathsReportDialErrorsAlike(t *testing.T) {
 		!strings.HasSuffix(a.Output, "connect: connection refused") {
 		t.Errorf("refused: %v", a)
 	}
-	// Connects hang when the accept queue is full.
+	// Fill a listener's accept queue, so that further attempts to connect hang.
 	full, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -137,7 +137,7 @@ func do(client *http.Client, req *http.Request) Result {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		// Do not read the body. After status 101 it is the raw connection, which ignores the deadline.
+		// Do not read the body. After status 101, the body is the raw connection, and reading from it would ignore the deadline.
 		return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
@@ -154,8 +154,8 @@ func do(client *http.Client, req *http.Request) Result {
 	return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 }
 
-// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status.
-// ports resolves named ports.
+// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. If
+// the hook uses a port name, the name is looked up in the given ports.
 func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port) error {
 	port, err := resolvePort(action.Port, ports)
 	if err != nil {

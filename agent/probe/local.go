@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// pipeDelay limits the wait for output if the command leaves a child that keeps the pipes open.
+// pipeDelay limits how long Exec waits for more output after the command has exited. A remaining child process may keep the pipes open.
 const pipeDelay = 100 * time.Millisecond
 
 // Local is an Execer that runs commands directly on this machine as the current user. It is used to try probes without a pod.
@@ -91,7 +91,7 @@ func (l Local) find(name string) (string, error) {
 	return "", exec.ErrNotFound
 }
 
-// capture keeps the first limit bytes written and discards the rest.
+// capture is a writer that keeps its input up to a size limit and discards the rest.
 type capture struct {
 	buf   []byte
 	limit int

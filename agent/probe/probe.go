@@ -33,7 +33,7 @@ const HookUserAgent = "kube-lifecycle/1.37"
 // attempt or used concurrently.
 type Request struct {
 	Probe *spec.Probe
-	// Address is the pod's IP address. Ports resolves named ports.
+	// Address is the pod's IP address. Ports is the list in which port names are looked up.
 	Address string
 	Ports   []spec.Port
 	// Instance is the container instance to run commands in.

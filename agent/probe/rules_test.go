@@ -119,7 +119,8 @@ func TestProbesIgnoreProxySettings(t *testing.T) {
 	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY"} {
 		t.Setenv(name, fmt.Sprintf("http://127.0.0.1:%d", proxy))
 	}
-	// The target is unreachable, so success would mean that the proxy was used. It is not loopback, which always bypasses proxies.
+	// The target is unreachable, so a success would mean that the proxy was used. The target must not be a loopback address,
+	// because Go never uses a proxy for loopback.
 	for name, standard := range map[string]bool{"3.3.5 fast path": false, "3.3.5 net/http": true} {
 		a := New(nil)
 		a.noFastPath = standard

@@ -24,7 +24,8 @@ func connect(fd int, to netip.AddrPort) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// disconnect closes the connection gracefully and makes the socket reusable. The peer must have closed its side, or it receives a reset.
+// disconnect closes the connection gracefully and makes the socket reusable. Call it only after the peer has closed its side.
+// Otherwise the peer receives a reset.
 func disconnect(fd int) error {
 	if err := errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
 		return err

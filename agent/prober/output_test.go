@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Protobuf rejects invalid UTF-8, so such output would break every session.
+// Protobuf rejects strings with invalid UTF-8. A probe output with such bytes would break the agent's session with the coordinator.
 func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{
 		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é",

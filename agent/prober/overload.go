@@ -6,13 +6,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The prober is overloaded if attempts start long after they were due. It still runs them in order and merges missed periods. All
-// probes then run less often, but a skipped attempt never counts as a failure.
+// The prober is overloaded if attempts start long after they were due. It then still runs the attempts in order, but a probe that
+// has missed several periods runs only once. As a result, all probes run less often. A skipped attempt never counts as a failure.
 const (
-	// An attempt is late if its lag exceeds both period/lateDivisor and minLate.
+	// An attempt counts as late if its start is delayed by more than period/lateDivisor and also by more than minLate.
 	lateDivisor, minLate = 10, 500 * time.Millisecond
-	// Overload begins after a window in which at least 1% of the attempts, and at least minLateAttempts, were late. It ends after
-	// a window without late attempts.
+	// Attempts are counted in windows of length overloadWindow. Overload begins if at least 1% of a window's attempts were late,
+	// and their number is at least minLateAttempts. Overload ends after a window without late attempts.
 	overloadWindow  = 10 * time.Second
 	minLateAttempts = 3
 )
@@ -20,7 +20,7 @@ const (
 // overload detects overload by counting late attempts. The zero value is ready to use.
 type overload struct {
 	since time.Time
-	// started, late and maxLag cover the current window, which began at since.
+	// These fields are the statistics of the current window. The field since holds the window's start time.
 	started, late int64
 	maxLag        time.Duration
 	// active is set during overload.

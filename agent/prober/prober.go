@@ -26,18 +26,21 @@ import (
 )
 
 const (
-	// FineSlot and MaxSlot are the smallest and largest slot widths in the timing wheel. All widths are multiples of FineSlot.
+	// The timing wheel groups probes into time intervals, called slots. FineSlot and MaxSlot are the shortest and the longest
+	// duration of a slot. All durations are multiples of FineSlot.
 	FineSlot, MaxSlot = 5 * time.Millisecond, 100 * time.Millisecond
-	// MaxInFlight limits concurrent attempts. Further attempts wait, which shows in their lag.
+	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the waiting time is reported as
+	// their lag.
 	MaxInFlight = 256
-	// maxAttempts limits the attempts in one run. Only errored attempts are retried (rule 4.1).
+	// maxAttempts is the maximum number of attempts each time a probe is due. An attempt is only repeated if its outcome was
+	// "errored" (rule 4.1).
 	maxAttempts = 3
 	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
 )
 
-// SlotWidth returns the scheduling granularity for a probe period. Unless the agent is short of CPU, an attempt starts at most that
-// much after its due time. Wider slots save CPU, because more probes share a wake-up.
+// SlotWidth returns the precision with which a probe with the given period is scheduled. Unless the agent is short of CPU, an
+// attempt is never later than the returned duration. A longer duration saves CPU, because more probes share one wake-up.
 func SlotWidth(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
@@ -63,7 +66,7 @@ type Target struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst requests a report of an instance's first verdict, even if it equals the initial value.
+	// ReportFirst makes the prober report an instance's first verdict, even if that verdict is the same as the initially assumed one.
 	ReportFirst bool
 	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
 	Deferred bool
@@ -86,16 +89,16 @@ type Config struct {
 	Attempt func(ctx context.Context, q *probe.Request) probe.Result
 	// Begin starts an attempt without blocking; see probe.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
-	// Report is called for every attempt that is not a plain success, changes the verdict, or follows an errored attempt. See
-	// also Target.ReportFirst.
+	// Report is called after an attempt in three cases: the outcome is not OutcomeSuccess, the verdict has changed, or the
+	// previous attempt errored. Target.ReportFirst adds a fourth case.
 	Report func(Report)
-	// Result is called with the final attempt of every run.
+	// Result is called each time a probe has run. If the probe was retried, Result receives only the last attempt.
 	Result func(spec.ProbeID, spec.Attempt)
 	// Last returns the latest attempt that was passed to Result, or nil. It is optional and fills in ProbeState.Last.
 	Last func(spec.ProbeID) *spec.Attempt
 	// StateChanged is called when a probe's verdict, error state or instance changes.
 	StateChanged func(spec.ProbeState)
-	// Late replaces the stall monitor in tests. It returns how long the process was stalled since began.
+	// Late replaces the stall monitor in tests. It returns how long the process was stalled since the given time.
 	Late func(began time.Time) time.Duration
 	// Overload is called when overload begins and ends. It may be nil.
 	Overload func(spec.ProbeLateness)
@@ -107,9 +110,10 @@ type Config struct {
 
 // Metrics counts probe runs in the same way as the kubelet.
 type Metrics interface {
-	// Run records a successful or failed run and the duration of its last attempt.
+	// Run records that a probe has succeeded or failed, and how long it took. If the probe was retried, the duration is that of
+	// the last attempt.
 	Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration)
-	// Lag records how late an attempt started.
+	// Lag records the delay between the scheduled and the actual start of an attempt.
 	Lag(d time.Duration)
 }
 
@@ -123,19 +127,21 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the scheduled time, from which the next period is counted. due is the end of the timing wheel slot in which the probe waits.
+	// The field at is the scheduled time, from which the next period is counted. The field due is the time at which the timing
+	// wheel releases the probe, which is the end of a time slot.
 	at, due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
 	errored           string
-	// last is the outcome of the last attempt, or zero before the first.
+	// last is the outcome of the latest attempt. It is zero if there has been no attempt yet.
 	last spec.Outcome
 	// thresholdMet is set once this agent process has seen the instance reach a success or failure threshold.
 	thresholdMet bool
 	reportFirst  bool
 	queued       bool
 	running      bool
-	// again requests another run right after the current one, because of a trigger or a new instance.
+	// again is true if the probe must run once more as soon as it finishes. That happens if it is triggered, or the instance
+	// changes, while it is running.
 	again   bool
 	removed bool
 }
@@ -146,7 +152,8 @@ type Prober struct {
 	clock clock
 	wake  chan struct{}
 	slots chan struct{}
-	// runs passes work to idle workers. Reusing a worker avoids growing a new stack.
+	// runs is the channel on which idle worker goroutines receive work. Reusing a worker is cheaper than starting a goroutine,
+	// whose stack would have to grow again.
 	runs chan *run
 	// wg counts the workers and the non-blocking attempts in flight.
 	wg sync.WaitGroup
@@ -156,7 +163,7 @@ type Prober struct {
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
 	wheel   wheel
-	// free has up to MaxInFlight finished runs for reuse.
+	// free holds up to MaxInFlight run objects that have finished and can be reused.
 	free     []*run
 	overload overload
 }
@@ -169,7 +176,8 @@ func New(cfg Config) *Prober {
 	}
 }
 
-// phaseOf returns a stable offset within the period, which spreads probes evenly over time.
+// phaseOf returns the point within each period at which the probe should run, as an offset from the period's start. The offset is
+// a hash of the probe's ID, which spreads probes evenly over time.
 func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(id.PodUID))
@@ -178,7 +186,8 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase returns the delay from the given time until the probe next reaches its offset (see phaseOf). It is less than one period.
+// untilPhase returns the delay from the given time until the probe's preferred point in its period (see phaseOf). The delay is
+// less than one period.
 func (w *entry) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
@@ -333,7 +342,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 }
 
-// begin starts a run of the entry if it is due. It returns false if MaxInFlight is reached.
+// begin starts the probe if it is due. It returns false if the probe must wait because MaxInFlight attempts are already running.
 func (p *Prober) begin(ctx context.Context, w *entry) bool {
 	now := time.Now()
 	r, ok := p.admit(w, now)
@@ -358,8 +367,8 @@ func (p *Prober) begin(ctx context.Context, w *entry) bool {
 	return true
 }
 
-// admit takes a concurrency slot and returns a run for the entry. It returns nil, true if the entry should not run now, and nil,
-// false if no slot is free.
+// admit decides whether the probe can start now. If so, it counts the probe against MaxInFlight and returns a new run. It returns
+// (nil, true) if the probe should not run now, and (nil, false) if MaxInFlight is reached.
 func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -400,7 +409,8 @@ type run struct {
 	ctx     context.Context
 	entry   *entry
 	request *probe.Request
-	// began is when the current attempt started. lag is how late the run started. made is the number of finished attempts.
+	// The field began is the start time of the current attempt. The field lag is the delay of the first attempt after its due
+	// time. The field made counts the finished attempts.
 	began time.Time
 	lag   time.Duration
 	made  int
@@ -408,14 +418,14 @@ type run struct {
 	watched watch
 }
 
-// watch starts measuring stalls.
+// watch starts measuring how long the agent process is stalled during the attempt.
 func (r *run) watch() {
 	if r.p.cfg.Late == nil {
 		r.watched.begin(r.request.Probe.Timeout)
 	}
 }
 
-// lateness ends the measurement that run.watch started, and returns how long the process was stalled during it.
+// lateness stops the measurement that run.watch started. It returns the total time for which the agent process was stalled.
 func (r *run) lateness() time.Duration {
 	if r.p.cfg.Late != nil {
 		return r.p.cfg.Late(r.began)
@@ -443,7 +453,8 @@ func (p *Prober) dispatch(r *run) {
 	}
 }
 
-// work executes runs until the context ends. MaxInFlight limits the number of workers.
+// work is a worker goroutine. It executes r, and then each run that it receives from p.runs, until the context ends. MaxInFlight
+// limits the number of workers.
 func (p *Prober) work(r *run) {
 	for ctx := r.ctx; ; {
 		r.runAttempts()
@@ -455,7 +466,7 @@ func (p *Prober) work(r *run) {
 	}
 }
 
-// runAttempts executes the remaining attempts of the run and then ends it.
+// runAttempts repeats the probe until an attempt ends without an error or maxAttempts is reached. It then records the last result.
 func (r *run) runAttempts() {
 	for {
 		r.began = time.Now()
@@ -469,7 +480,7 @@ func (r *run) runAttempts() {
 	}
 }
 
-// end applies the result of the last attempt and frees the run's slot.
+// end applies the result of the last attempt. Afterwards, the probe no longer counts against MaxInFlight.
 func (r *run) end(res *probe.Result, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
@@ -568,11 +579,13 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext queues the entry for its next period. Periods that were missed before the run began are skipped, so a stall causes
-// no burst. Periods that were missed during the run merge into one attempt (rule 5.1.3).
+// scheduleNext queues the probe for its next period. Periods that were missed before the probe started are skipped, so that a
+// stall of the agent is not followed by a burst of attempts. Periods that were missed while the probe was running cause a single
+// attempt (rule 5.1.3).
 //
-// Pods that start together would always be probed together. To spread them, each success delays the next run by up to a tenth of
-// the period, until the entry reaches its phase offset.
+// Without an adjustment, pods that start together would always be probed together. Each probe therefore has a preferred point in
+// its period (see phaseOf). Until the probe runs at that point, each success delays the next attempt by up to a tenth of the
+// period.
 func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false

@@ -46,7 +46,8 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: a run counts once regardless of retries, and an errored run does not count.
+// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: the metrics count an attempt and its retries only once. They count nothing if
+// the last retry also errored.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
@@ -121,7 +122,8 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	}
 }
 
-// Rule 5.3.2 of docs/probes.md: the kubelet truncates the start time to seconds, so its delay can end early. muster does not.
+// Rule 5.3.2 of docs/probes.md: the kubelet truncates the start time to seconds, so its initial delay can end early. muster uses
+// the exact start time.
 func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	target := Target{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -135,7 +137,7 @@ func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/probes.md: triggers during an attempt merge into one more attempt after it.
+// Rule 5.1.3 of docs/probes.md: if a probe is triggered several times during an attempt, it runs only once more afterwards.
 func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {

@@ -8,11 +8,13 @@ import (
 // An attempt that times out while the agent is starved of CPU proves nothing about the container, so it counts as inconclusive.
 // The stall monitor detects starvation by measuring how late its own timer fires.
 const (
-	// Monitoring starts after watchAfter, or a quarter of the timeout if that is less. Most attempts finish sooner and cause no wake-up.
+	// The monitor starts to watch an attempt after watchAfter, or after a quarter of the timeout if that is shorter. Most
+	// attempts finish before then, so they do not wake the monitor.
 	watchAfter = 30 * time.Millisecond
 	// tickInterval is the period of the monitor's timer.
 	tickInterval = 20 * time.Millisecond
-	// Timer delays up to minDelay are ignored. A timeout is inconclusive if the delays add up to at least minStall and 5% of the timeout.
+	// Timer delays up to minDelay are ignored, and longer delays are added up. An attempt that times out is inconclusive if the
+	// sum is at least minStall and also at least 5% of the probe's timeout.
 	minDelay, minStall = 5 * time.Millisecond, 20 * time.Millisecond
 	// inconclusiveRetry is the longest pause after an inconclusive attempt.
 	inconclusiveRetry = time.Second
@@ -28,7 +30,7 @@ type stallMonitor struct {
 	sum time.Duration
 }
 
-// watch measures the stall during one attempt. It can be reused after end.
+// watch measures how long the agent process is stalled during one attempt. It can be reused after its end method has been called.
 type watch struct {
 	m     *stallMonitor
 	timer *time.Timer
@@ -38,7 +40,8 @@ type watch struct {
 	after  time.Duration
 	joined bool
 	done   bool
-	// before is the monitor's total delay when the watch registered. own is how late the watch's timer fired.
+	// The field before is the monitor's total delay at the time when the watch registered. The field own is the delay with which
+	// the watch's timer fired.
 	before, own time.Duration
 }
 
@@ -74,7 +77,8 @@ func (w *watch) join() {
 	}
 }
 
-// tick adds its own delay to the sum, and schedules the next tick if any watch is active.
+// tick runs when the monitor's timer fires. It adds the timer's delay to m.sum, and restarts the timer if any attempt is still
+// being watched.
 func (m *stallMonitor) tick() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -99,7 +103,7 @@ func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
 	return 0
 }
 
-// end stops the watch and returns how long the process was stalled since begin.
+// end stops the watch and returns how long the process was stalled since the call of begin.
 func (w *watch) end() time.Duration {
 	w.timer.Stop()
 	m := w.m
@@ -108,7 +112,7 @@ func (w *watch) end() time.Duration {
 	w.done = true
 	now := time.Now()
 	if !w.joined {
-		// The join timer has not fired, possibly because of a stall.
+		// The timer that calls w.join has not fired. If it is overdue, the delay counts as a stall.
 		if own := now.Sub(w.begun) - w.after; own > minDelay {
 			return own
 		}
@@ -123,8 +127,8 @@ func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }
 
-// inconclusive reports whether a failure should be ignored because it timed out while the agent was stalled. Failures are ignored for at
-// most failureThreshold periods, so detecting a hung container takes at most twice the normal time.
+// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. Failures are
+// ignored for at most failureThreshold periods. Detecting a hung container therefore takes at most twice the normal time.
 func (w *entry) inconclusive(took, lateness time.Duration, now moment) bool {
 	cfg := w.request.Probe
 	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {

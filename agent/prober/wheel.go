@@ -31,8 +31,8 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add queues the entry in the slot that contains the given time, and sets r.due to the slot's end, a multiple of width. It reports
-// whether it created a new earliest slot.
+// add queues the entry r. It rounds the given time up to a multiple of width, and stores the result in r.due. It reports whether
+// the entry is now due before all other entries.
 func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {
 		w.slots = map[moment][]*entry{}

@@ -92,7 +92,7 @@ func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o co
 	return fmt.Errorf("container %s: %w", name, ErrNotStarted)
 }
 
-// noLogError is container.ErrNotRunning with the reason why a container has not run.
+// noLogError is an error that explains why a container has not run. It wraps container.ErrNotRunning.
 type noLogError string
 
 func (e noLogError) Error() string { return string(e) }

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// runAction executes one action and passes the result to the pod's state machine. The hook context cancels only the action's
-// lifecycle hook.
+// runAction executes one action and passes the result to the pod's state machine. Canceling the given context stops the action's
+// lifecycle hook, but not the rest of the action.
 func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a pod.Action) {
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
@@ -97,7 +97,8 @@ func classifyFailure(err error) pod.Failure {
 	return pod.Other
 }
 
-// withStartSlot waits for one of maxStarts slots and runs f. It frees the slot when f returns, or after slowStart.
+// withStartSlot calls the function f, but first waits until fewer than maxStarts such calls are in progress. A call that takes
+// longer than slowStart no longer counts against that limit.
 func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
 	select {
 	case r.startSlots <- struct{}{}:
@@ -152,7 +153,8 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
-	// Take the start slot only now, so that waiting for the lease does not delay other pods.
+	// Call withStartSlot only after the wait for the lease. Otherwise this pod would count against maxStarts while it waits, and
+	// delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
@@ -190,8 +192,8 @@ func firstLimit(s *spec.PodSpec) string {
 	return ""
 }
 
-// warnOfSharedPorts warns if another local pod declares the same port. Without a pod network the two conflict, unless each binds
-// its own IP.
+// warnOfSharedPorts warns if another pod on this node declares the same port. Without a pod network, the two pods conflict unless
+// each listens only on its own IP address.
 func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -233,7 +235,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	return ""
 }
 
-// start starts a new instance of a container. hint is the value for pod.Result.FailureHint.
+// start starts a new instance of a container. It also returns a hint to show if the instance fails (see pod.Result.FailureHint).
 func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]

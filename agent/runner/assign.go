@@ -30,7 +30,7 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			for _, o := range r.pods { // stop the pod's older epochs, and older pods with its name despite SpareOthers
+			for _, o := range r.pods { // stop older epochs of this pod, and older pods with the same name, even if SpareOthers is set
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true
 				}

@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	// listInterval is how often the runtime is listed if it signals no change. minListGap is the minimum pause between listings.
+	// listInterval is how often the runner asks the runtime for its list of pods, even if the runtime signals no change.
+	// minListGap is the minimum pause between two such requests.
 	listInterval = 5 * time.Second
 	minListGap   = 20 * time.Millisecond
 	// retryInterval is the pause before a blocked pod or a failed state write is tried again.
@@ -31,14 +32,15 @@ const (
 	resyncInterval = 4 * time.Second
 	// minRecheck is the minimum delay of a timed sync, which prevents busy loops.
 	minRecheck = 10 * time.Millisecond
-	// firstListWait is how long All and LocalPods wait for the first complete listing.
+	// firstListWait is how long Runner.All and Runner.LocalPods wait for the first complete list of pods from the runtime.
 	firstListWait = 2 * time.Second
-	// listTimeout limits one listing of the runtime.
+	// listTimeout is the timeout for getting the list of pods from the runtime.
 	listTimeout = 10 * time.Second
-	// callTimeout limits other runtime calls. Stopping a container also gets its grace period.
+	// callTimeout is the timeout for all runtime calls except List. When a container is stopped, its grace period is added to the
+	// timeout.
 	callTimeout = 30 * time.Second
-	// maxStarts limits concurrent starts of sandboxes and containers. A start stops counting after slowStart, so that stuck
-	// starts do not block others.
+	// maxStarts is the maximum number of sandboxes and containers that start at the same time. A start that takes longer than
+	// slowStart no longer counts against this limit, so that it cannot block other starts.
 	maxStarts = 16
 	slowStart = 2 * time.Second
 	// maxWriters limits concurrent writes of state files.
@@ -72,11 +74,11 @@ type Config struct {
 	// mount paths below HostPathAllow.
 	AllowPrivileged bool
 	HostPathAllow   []string
-	// MusterDirs returns muster's data directories on this machine. Without AllowPrivileged, pods cannot see or mount them, or
-	// run as their owner. It may be nil.
+	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
+	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// RefuseImages, if set, is the reason for refusing containers with an image. Such pods may have been bound before the agent
-	// restarted.
+	// RefuseImages, if not empty, makes the runner refuse containers that have an image, and is the reason that users see. Such
+	// containers can still be assigned to the node if they were bound before the agent restarted.
 	RefuseImages string
 	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
 	Isolation string
@@ -86,7 +88,8 @@ type Config struct {
 	HostAddress bool
 	// Limits means that the runtime enforces CPU and memory limits.
 	Limits bool
-	// Allocatable is the node's capacity. The downward API reports it as the limit of a container that has none.
+	// Allocatable is the node's capacity. If a container has no limit for a resource, the downward API reports this capacity as
+	// its limit.
 	Allocatable spec.ResourceList
 	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
 	PodPIDs int64
@@ -96,8 +99,8 @@ type Config struct {
 	DNS func() string
 	// Resolv returns the content of a pod's /etc/resolv.conf, or "" to use the node's file. It may be nil.
 	Resolv func(*spec.Pod) string
-	// ServiceLinks returns the variables that describe the Services of a namespace, as "NAME=value". known is false until a coordinator
-	// has sent them. It must not block, and may be nil.
+	// ServiceLinks returns the environment variables that describe the Services of a namespace, as "NAME=value". Its second
+	// result is false until a coordinator has sent the Services. The function must not block, and may be nil.
 	ServiceLinks func(namespace string) (links []string, known bool)
 }
 
@@ -105,19 +108,20 @@ type Config struct {
 type Deps struct {
 	Runtime   container.Runtime
 	Addresses Addresses
-	// PublishPorts forwards host ports to a pod until its address is released. It fails if another pod uses one of them. If it is
-	// nil, pods with host ports are refused.
+	// PublishPorts forwards host ports to a pod until the pod's address is released. It fails if another pod uses one of the
+	// ports. If PublishPorts is nil, pods with host ports are refused.
 	PublishPorts func(uid string, ports []spec.Port) error
 	// Lease is the node's lease. If it is nil, fenced pods are refused.
 	Lease   Lease
 	Prober  Prober
 	Reports *Reports
 	Events  Events
-	// ProbeUsage returns the total CPU time and number of a probe's measured attempts. It is required if ProbeCPUWarning is set,
-	// and must not block or call the runner.
+	// ProbeUsage returns the total CPU time that a probe has used, and the number of attempts that were measured. It is required
+	// if ProbeCPUWarning is set, and must not block or call the runner.
 	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)
-	// Attempts and Memory supply details for termination records: a probe's last n attempts, oldest first, and a container's last
-	// measured memory use (0 if unknown). Both are optional, and must not block or call the runner.
+	// Attempts and Memory supply details for termination records. Attempts returns a probe's last n attempts, oldest first.
+	// Memory returns a container's last measured memory use, or 0 if that is unknown. Both are optional, and must not block or
+	// call the runner.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	Memory   func(uid, container string) (memory int64, at time.Time)
 	// Failed is called when a start fails or a pull runs out of disk space. It is optional and must not block.

@@ -22,7 +22,7 @@ import (
 
 // Configs is an update of the ConfigMaps and Secrets that the node's pods use.
 type Configs struct {
-	// Full means that Values is complete, so any other referenced object does not exist.
+	// Full means that Values is complete. If a pod refers to an object that is not in Values, that object does not exist.
 	Full bool
 	// Values has the data of new and changed objects. The sender must not modify it afterwards.
 	Values map[spec.ConfigKey]map[string][]byte
@@ -94,7 +94,8 @@ func (r *Runner) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 	return string(value), ok, nil
 }
 
-// envFrom adds the container's envFrom variables to env. It returns the keys that are reserved or not valid as variables.
+// envFrom adds the container's envFrom variables to env. It skips keys that are reserved or cannot be used as environment
+// variables, and returns the skipped keys.
 func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
 	for _, from := range sc.EnvFrom {
 		values, err := r.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
@@ -113,7 +114,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 	return skipped, nil
 }
 
-// resource returns the value of a resourceFieldRef. own is the container to use if the reference names none.
+// resource returns the value of a resourceFieldRef. If the reference does not name a container, the parameter own selects the container.
 func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)
@@ -137,7 +138,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
 	}
-	// The divisor is in thousandths of a byte. Scale it down if possible, since scaling the amount up could overflow.
+	// The divisor is in thousandths of a byte. Convert it to bytes if possible, because multiplying the amount by 1000 could overflow.
 	if divisor%1000 == 0 {
 		divisor /= 1000
 		return (amount + divisor - 1) / divisor, nil
@@ -293,7 +294,8 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 	}
 }
 
-// mountWarningDelay avoids a false warning during "delete -f", when a ConfigMap is deleted just before the pods that use it.
+// mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay avoids a false warning during
+// "delete -f", which may delete a ConfigMap just before the pods that use it.
 const mountWarningDelay = 2 * time.Second
 
 // warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.

@@ -16,16 +16,16 @@ import (
 // reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// containerConfig builds the runtime configuration of a container. img is nil for a host command. skipped lists the envFrom keys
-// that are not valid as variables. Errors are shown to users.
+// containerConfig builds the runtime configuration of a container. The parameter img is nil if the container runs a host command.
+// The result skipped lists the envFrom keys that cannot be used as environment variables. Errors are shown to users.
 func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {
 	if sc.Image != "" && r.cfg.RefuseImages != "" {
 		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
 	}
-	// Check again, because the agent's settings may have changed since the sandbox was created. A pod that may be root inside its
-	// image must not become root on the host.
+	// Check the privileges again, because the agent's settings may have changed since the sandbox was created. For example, if
+	// the agent no longer runs images, a pod that was root inside its image would now be root on the host.
 	if err := r.refusePrivileges(p); err != nil {
 		return cfg, nil, err
 	}
@@ -255,8 +255,8 @@ func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
 	return "", fmt.Errorf("fieldPath %q is not supported", path)
 }
 
-// ExpandProbe returns the container's probe of the given kind, or nil. In an exec command it expands $(NAME) from the variables that have
-// a literal value.
+// ExpandProbe returns the container's probe of the given kind, or nil if there is no such probe. In an exec command, it replaces
+// $(NAME) with the value of that environment variable. Only variables with a literal value are replaced.
 func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	p := sc.Probe(kind)
 	if p == nil || p.Exec == nil || !slices.ContainsFunc(p.Exec.Command, func(s string) bool { return strings.Contains(s, "$") }) {
@@ -278,8 +278,9 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	return &expanded
 }
 
-// LocalEnvironment returns base plus the container's variables, for running a probe outside a pod. The field callback resolves
-// each fieldRef. Variables that are reserved or cannot be resolved are omitted and listed in missing.
+// LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the list base,
+// and resolves each fieldRef with the callback field. Variables that are reserved or cannot be resolved are omitted, and the
+// second result lists their names.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

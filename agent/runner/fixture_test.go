@@ -27,14 +27,14 @@ type fixture struct {
 	t    *testing.T
 	dir  string
 	fake *containertest.Fake
-	// listTakes delays each listing, so that its result is outdated on arrival.
+	// listTakes delays the return of Runtime.List, so that the runner receives an outdated list.
 	listTakes time.Duration
 	// failures counts the calls of Deps.Failed.
 	failures atomic.Int64
 	r        *runner.Runner
 	cfg      runner.Config
 	leased   bool
-	// unassigned makes Slot fail, and slotTakes delays it.
+	// If unassigned is true, Slot fails. slotTakes is how long each call of Slot takes.
 	unassigned bool
 	slotTakes  time.Duration
 	log        *lockedBuffer

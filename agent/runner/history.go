@@ -39,7 +39,8 @@ func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 }
 
 // ContainerHistory returns the termination records of the named container, or of all containers in spec order if name is empty.
-// Each history includes the last log lines of the most recently terminated instance. It fails with ErrNotFound.
+// Each history includes the last log lines of the most recently terminated instance. It returns ErrNotFound if the pod or
+// container is not on this node.
 func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// defaultPath is PATH in an image that sets none, as in Docker and containerd.
+	// defaultPath is the value of PATH if the image does not set that variable. Docker and containerd use the same default.
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 	// maxImageGroups and maxImageVolumes limit what an image adds to a container. Real images have a few of each.
 	maxImageGroups, maxImageVolumes = 1024, 64
@@ -107,7 +107,8 @@ type account struct {
 	uid, gid   int
 }
 
-// lookupUser finds a user by name or number. A numeric user without an entry gets group 0.
+// lookupUser finds a user by name or number in the content of a passwd file. A numeric user who is not in the file is accepted,
+// and gets group 0.
 func lookupUser(passwd, user string) (account, bool) {
 	number, numeric := parseID(user)
 	for f := range entries(passwd) {

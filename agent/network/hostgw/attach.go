@@ -18,8 +18,8 @@ import (
 // podLink is the name of the interface inside a pod.
 const podLink = "eth0"
 
-// podSysctls are set in each pod's network namespace. They disable ICMP redirects so that the node stays the only gateway, and
-// let non-root users bind any port and ping.
+// podSysctls are set in each pod's network namespace. They disable ICMP redirects, so that the node stays the only gateway. They
+// also allow non-root users to bind any port and to use ping.
 var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/all/accept_redirects":             "0",
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
@@ -126,7 +126,8 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 // connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST if either end exists.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
 	mtu := uint32Attr(unix.IFLA_MTU, uint32(to.mtu))
-	// By default the kernel allocates one queue per possible CPU at each end. That costs time and memory, and a veth does not use them.
+	// By default, the kernel allocates one queue per possible CPU at each end of the pair. These queues cost time and memory, and
+	// a veth does not use them.
 	transmit, receive := uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
 	// Derive the MAC address from the IP address, so that ARP caches stay valid when the IP address is reused.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)

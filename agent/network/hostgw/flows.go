@@ -31,8 +31,8 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// No host port matches. The flow is stale only if its pod is gone, because a flow to an existing pod belongs to a Service's
-	// node port.
+	// The flow does not go to a host port. If its target pod still exists, the flow belongs to a Service's node port and must be
+	// kept. Otherwise it is stale.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 

@@ -36,11 +36,12 @@ import (
 )
 
 const (
-	// checkInterval is how often Run checks whether it must reconcile. It reconciles at least every resyncInterval.
+	// Run checks once per checkInterval whether anything has changed. Even without changes, it reconciles once per resyncInterval.
 	checkInterval, resyncInterval = 3 * time.Second, 30 * time.Second
-	// minPause is the minimum time between two reconciles. It batches bursts of changes.
+	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a whole burst of changes.
 	minPause = 200 * time.Millisecond
-	// maxRounds limits the iterations of one reconcile. Several may be needed, because one step can enable further steps.
+	// maxRounds limits how often one call of reconcile plans and applies steps. Several rounds may be needed, because some steps
+	// are only possible after others.
 	maxRounds = 4
 
 	maxFile = 8 << 20
@@ -63,8 +64,8 @@ type Config struct {
 	Address netip.Addr
 	// NetNS is the path of the network namespace to configure. If it is empty, the process's namespace is used.
 	NetNS string
-	// Problem, if not nil, is called when the reason for unreachable pods changes. text is a message for the user, or empty once
-	// the problem is solved. It must not block.
+	// Problem, if not nil, is called when pods become unreachable, and again when the cause changes. The argument is a message
+	// for the user, or empty once the problem is solved. The callback must not block.
 	Problem func(text string)
 }
 
@@ -95,9 +96,9 @@ type Network struct {
 	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel            *kernel
 	links             map[string]alias     // pods' links by name; nil before the first reconcile
-	unclaimed         map[string]time.Time // the time at which each link's address was first seen unallocated
+	unclaimed         map[string]time.Time // by link name, when the link's address was first found not to be allocated
 	ports             []portMapping        // host ports at the last reconcile
-	stale             bool                 // stale flows may exist; initially true, as an earlier agent may have left some
+	stale             bool                 // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
 }
 
@@ -249,7 +250,7 @@ func (n *Network) replace(c Cluster) error {
 	case c.Own != n.state.Cluster.Own:
 		return n.storeLocked(s) // save the pod CIDR before any address is allocated from it
 	case !reflect.DeepEqual(n.state.Cluster, c):
-		// Let Run save the state later, because thousands of joining nodes would otherwise cause one write each.
+		// Let Run save the state later. Saving here would write the file once per joining node, and thousands of nodes may join together.
 		n.state, n.unsaved = s, true
 		wake.Notify(n.wake)
 	}
@@ -266,7 +267,8 @@ func (n *Network) Gateway() netip.Addr {
 	return netip.Addr{}
 }
 
-// Transactions returns the counter of this network's nftables transactions, which change only its own table.
+// Transactions returns the counter of the nftables transactions that this Network has made. These transactions change only the
+// Network's own table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
 // Has reports whether ip belongs to the pod network of the cluster.
@@ -278,8 +280,8 @@ func (n *Network) Has(ip netip.Addr) bool {
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
-// Publish replaces a pod's host ports. They are forwarded for as long as the pod has an address. If another pod uses one of them,
-// Publish fails with ErrPortTaken and changes nothing.
+// Publish replaces a pod's host ports. The ports are forwarded for as long as the pod has an address. If another pod already uses
+// one of the ports, Publish fails with ErrPortTaken and changes nothing.
 func (n *Network) Publish(uid string, ports []Port) error {
 	if len(ports) > maxPorts {
 		return fmt.Errorf("%d host ports for one pod, at most %d", len(ports), maxPorts)
@@ -360,7 +362,8 @@ func (n *Network) Run(ctx context.Context) error {
 	return n.save()
 }
 
-// due reports whether a reconcile is needed. IP forwarding and the desired host ports can change without an event, so they are polled.
+// due reports whether reconcile must run. It also checks the IP forwarding setting and the desired host ports, because both can
+// change without a netlink event.
 func (n *Network) due(lastSync time.Time) bool {
 	if n.changes.take() || n.now().Sub(lastSync) >= resyncInterval {
 		return true
@@ -388,7 +391,7 @@ func (n *Network) logResult(err error, lastErr string) string {
 	return text
 }
 
-// reconcile applies steps until the kernel matches the desired state, for at most maxRounds.
+// reconcile plans and applies steps until the kernel matches the desired state. It stops after maxRounds rounds.
 func (n *Network) reconcile() error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -446,7 +449,8 @@ func (n *Network) flowsDeleted(err error) error {
 	return err
 }
 
-// trackUnclaimed indexes the pods' links, and records how long each link's address has not been allocated to its pod.
+// trackUnclaimed rebuilds the index of the pods' links. It also records how long each link has been unclaimed. A link is
+// unclaimed if its address is no longer allocated to its pod.
 func (n *Network) trackUnclaimed(s *observed) {
 	podIPs := n.addresses.Pods()
 	now := n.now()
@@ -471,7 +475,7 @@ func (n *Network) trackUnclaimed(s *observed) {
 	n.unclaimed = unclaimed
 }
 
-// reportProblems logs text and passes it to Config.Problem if it has changed.
+// reportProblems logs the given text and passes it to Config.Problem. It does nothing if the text is the same as in the previous call.
 func (n *Network) reportProblems(text string) {
 	n.mu.Lock()
 	changed := n.problems != text

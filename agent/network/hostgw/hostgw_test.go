@@ -177,8 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a concurrent pod start. It runs a callback after the first call of Pods that does not hold the
-// network's lock.
+// racingAddresses simulates a concurrent pod start. The first time that Pods is called while the network's lock is free, Pods
+// runs the callback in the field other.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network
@@ -259,7 +259,7 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		}
 	}
 	t.Logf("a sync with %d pods costs %v CPU", len(pods), ((cpu() - spent) / reconciles).Round(10*time.Microsecond))
-	// Without changes, no reconcile is due.
+	// As long as nothing changes, reconcile does not need to run.
 	eventually(t, 5*time.Second, h.settled)
 	eventually(t, 5*time.Second, func() error {
 		if h.net.due(time.Now()) {

@@ -491,7 +491,7 @@ func TestReconcileRepairsDamage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { heal(t, harm) })
 	}
-	// These changes cause no urgent event, so they are repaired at the next periodic check.
+	// The following changes do not wake the reconcile loop. The next periodic check repairs them.
 	table := &tableClient{ns: h.ns}
 	defer table.close()
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
@@ -595,8 +595,8 @@ func (s sender) answered() error {
 	return err
 }
 
-// flowsDeleted returns nil once the rules are current and stale flows are deleted. Do not send before then. A reply that is in
-// flight during the deletion would create a new flow, which later packets would follow.
+// flowsDeleted returns nil once the rules are up to date and the stale conntrack entries are deleted. Tests must not send packets
+// before then. A reply that is in flight during the deletion would create a new entry, which would then apply to later packets.
 func (h *host) flowsDeleted() error {
 	if err := h.settled(); err != nil {
 		return err
@@ -609,8 +609,8 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a function that checks that the sender's packets no longer reach p. The function also queries the pod directly.
-// The pod replies in order, so any reply to the sender is sent before that query returns.
+// misses returns a function that checks that the sender's packets no longer reach the pod p. The function sends a packet and then
+// queries the pod directly. Because the pod replies in order, any reply to the first packet has been sent when the query returns.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
@@ -765,7 +765,7 @@ func (h *host) clean() error {
 	return Clean(Config{ID: h.name, Path: filepath.Join(h.dir, "network"), NetNS: h.path()})
 }
 
-// settled returns an error if plan still has steps or problems for the host.
+// settled returns nil if the host's network needs no more changes and has no problems.
 func (h *host) settled() error {
 	k, err := openKernel(h.path())
 	if err != nil {
@@ -994,7 +994,7 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 		}
 	}
 
-	// Its pod CIDR now acts as a foreign network that overlaps the cluster CIDR.
+	// The pod CIDR of the deleted node now acts as an unrelated network that overlaps the cluster CIDR.
 	h.route("10.0.0.0/8", hosts[1].net.self.String())
 	must(t, reaches(h.namespace, server.ip+":8080", h.net.self.String()))
 	must(t, reaches(server.namespace, client.ip+":8080", server.ip))

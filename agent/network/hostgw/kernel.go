@@ -203,8 +203,9 @@ func (k *kernel) apply(w *desired, st step) error {
 	return fmt.Errorf("step %q is unknown", st.do)
 }
 
-// addBridgePort attaches a link to the bridge in hairpin mode. With br_netfilter, a pod's traffic to its own host port is bridged
-// instead of routed, and must leave through the port on which it arrived.
+// addBridgePort attaches a link to the bridge in hairpin mode, which lets a packet leave through the bridge port on which it
+// arrived. With br_netfilter, a pod needs this mode to reach its own host port, because that traffic is bridged instead of
+// routed.
 func (k *kernel) addBridgePort(l netlink.Link, bridge int) error {
 	if err := k.handle.LinkSetMasterByIndex(l, bridge); err != nil {
 		return err

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// protocol is the routing protocol number of muster's routes. The metric identifies the agent.
+	// protocol is the routing protocol number of muster's routes. All agents use this number, and each agent recognizes its own
+	// routes by their metric.
 	protocol = 77
 	// staleAfter is how long a link is kept after its pod has lost its address. It gives a restarted agent time to adopt its pods.
 	staleAfter = time.Minute
@@ -53,7 +54,8 @@ type names struct {
 	bridge, pods, table string
 	// metric is the metric of the agent's routes.
 	metric int
-	// mac is the bridge's MAC address. Unless it is set explicitly, it changes when ports are added or removed.
+	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise change it when bridge ports are
+	// added or removed.
 	mac [6]byte
 }
 
@@ -98,7 +100,7 @@ func parseAlias(s string) (alias, bool) {
 // its earlier agents.
 type bridgeAlias struct{ id, node string }
 
-// bridgeAliasOf returns the alias of an agent's bridge. It hashes node to limit the length.
+// bridgeAliasOf returns the alias of an agent's bridge. The node's identifier is hashed to keep the alias short.
 func bridgeAliasOf(id, node string) bridgeAlias {
 	sum := sha256.Sum256([]byte(node))
 	return bridgeAlias{id, hex.EncodeToString(sum[:8])}
@@ -118,7 +120,7 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is how long the link's address has not been allocated to its pod.
+	// unclaimed is the time since the agent noticed that the link's address is no longer allocated to its pod.
 	unclaimed time.Duration
 }
 
@@ -129,7 +131,7 @@ type address struct {
 
 type route struct {
 	net  netip.Prefix
-	via  netip.Addr // invalid for an on-link route
+	via  netip.Addr // the gateway, or the zero Addr if the network is directly connected
 	link string
 	// ours is true if the route has this agent's protocol and metric.
 	ours bool
@@ -148,7 +150,7 @@ type portMapping struct {
 // rules is the desired content of the nftables table.
 type rules struct {
 	bridge string
-	// own is the node's pod CIDR, and all is the cluster CIDR.
+	// The field own is the node's pod CIDR, and the field all is the cluster CIDR.
 	own, all netip.Prefix
 	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span
@@ -202,7 +204,7 @@ type observed struct {
 	routes []route
 	// table is nil if the agent's table is missing or has the wrong chains.
 	table *table
-	// stale is true if stale flows have not been deleted since the table last changed.
+	// stale is true if the table has changed and the outdated conntrack entries still have to be deleted.
 	stale bool
 }
 
@@ -252,8 +254,8 @@ func (s step) String() string {
 	return b.String()
 }
 
-// plan returns the ordered steps from the observed to the desired state, and messages about problems that only the user can fix.
-// It returns nothing if the node has no pod CIDR.
+// plan returns the steps, in order, that turn the observed state into the desired state. It also returns messages about problems
+// that only the user can fix. It returns nothing if the node has no pod CIDR.
 func plan(w *desired, s *observed) (steps []step, problems []string) {
 	own := w.cluster.Own
 	if !own.IsValid() {
@@ -320,7 +322,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	return steps, problems
 }
 
-// planOldAgents removes the networks that this node created with an earlier data directory, once their bridges have no pods.
+// planOldAgents returns steps that remove the networks which this node created with an earlier data directory. A network is only
+// removed when no pods are attached to its bridge.
 func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		of, ok := parseBridgeAlias(l.alias)
@@ -422,7 +425,7 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a local network that overlaps net, ignoring the link named except.
+// overlap returns a network of this machine that overlaps the given network. The parameter except names a link to ignore.
 func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
 		if a.link != except && a.net.Overlaps(net) {
@@ -453,7 +456,8 @@ func (s *observed) mtu(self netip.Addr) int {
 	return 0
 }
 
-// rules returns the desired table. Traffic to pods and to the cluster's nodes is not masqueraded, because these have routes back.
+// rules returns the desired nftables table. Traffic to pods and to the cluster's nodes is not masqueraded, because these
+// destinations have a route back to the sending pod.
 func (w *desired) rules() *rules {
 	spans := []span{spanOf(w.cluster.Own), {w.self, w.self}}
 	for _, n := range w.cluster.Nodes {

@@ -60,7 +60,8 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		want func(*desired)
 		see  func(*observed)
 		from func(*desired) *observed
-		// steps uses BRIDGE and POD as link names. problems lists a substring of each expected message.
+		// steps lists the expected steps, with the placeholders BRIDGE and POD for link names. problems lists a substring of each
+		// expected message.
 		steps, problems []string
 	}{
 		"up to date": {},

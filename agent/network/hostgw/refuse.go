@@ -22,7 +22,8 @@ const attachedSet = "attached"
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
 var (
-	// reset refuses TCP packets, and reject refuses any packet. TCP gets a reset, because ICMP is rate-limited.
+	// The rule reset refuses TCP packets with a TCP reset, and the rule reject refuses any packet with an ICMP error. TCP has a
+	// separate rule because the kernel limits the rate of ICMP errors.
 	reset  = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
 	reject = []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable}}
 	// toUnicast excludes broadcasts and the machine's own addresses.
@@ -32,8 +33,8 @@ var (
 	}
 )
 
-// toUnattached matches packets for unused addresses of the node's pod CIDR. It also checks the bridge, so that a leftover table
-// can't refuse the pods of a later agent.
+// toUnattached matches packets that go to unused addresses of the node's pod CIDR. The packets must also be routed to this
+// agent's bridge. Otherwise, a table that this agent leaves behind would block the pods of a later agent.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
 	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
@@ -59,8 +60,8 @@ func isProtocol(number byte) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: []byte{number}}}
 }
 
-// routeViaNode makes a pod send traffic for its neighbors to the gateway, because bridged packets would bypass the node's rules.
-// The calling thread must be in the pod's network namespace.
+// routeViaNode makes a pod use the gateway to reach other pods on the same node. Packets that go directly over the bridge would
+// bypass the node's rules. The calling thread must be in the pod's network namespace.
 func routeViaNode(own netip.Prefix) error {
 	s, err := openSocket()
 	if err != nil {
@@ -99,7 +100,8 @@ func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) er
 		if attached {
 			change = c.SetAddElements
 		}
-		// Adding an existing element is a no-op, which Exempt.Flush forbids. The kernel counts any update of a chain as a change.
+		// Exempt.Flush requires a transaction that changes something, but the element may already exist. Update a chain as well,
+		// because the kernel always counts that as a change.
 		c.AddChain(&nftables.Chain{Table: set.Table, Name: "forward"})
 		return errors.Join(change(set, addressElements(ip)), r.transactions.Flush(c))
 	})

@@ -25,7 +25,7 @@ type tableClient struct {
 	transactions nft.Exempt
 }
 
-// with calls f with a cached connection. It closes the connection after an error, since replies may still be queued.
+// with calls the function f with a cached connection. If f fails, the connection is closed, because unread replies may still be queued.
 func (r *tableClient) with(f func(*nft.Conn) error) (err error) {
 	if r.conn == nil {
 		if r.conn, err = nft.Dial(r.ns); err != nil {
@@ -172,11 +172,13 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// Forward host ports to pods. In nft syntax: fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
 	add(chains[0], nft.ToThisNode, dnat)
-	// leaving matches pod traffic whose destination belongs to no node. In nft syntax: ip saddr POD_CIDR ip daddr != @inside
+	// leaving matches pod traffic that goes to an address outside all nodes and their pod CIDRs. In nft syntax: ip saddr POD_CIDR
+	// ip daddr != @inside
 	leaving := append(nft.InNet(nft.Source, own, expr.CmpOpEq), nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true})
-	// Refuse such traffic within the cluster CIDR. This precedes routing, which fails without a default route. Connections to
-	// Services skip this NAT chain, so an endpoint on a node that has just joined is not refused.
+	// Refuse pod traffic to addresses in the cluster CIDR that no known node owns. This must happen before routing, because
+	// routing fails if there is no default route. Connections to Services skip this NAT chain, so they are not refused if their
+	// endpoint is on a node that has just joined.
 	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpEq), toUnicast)
 	add(chains[0], toNoNode, reset)
 	add(chains[0], toNoNode, reject)

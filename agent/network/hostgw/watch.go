@@ -20,7 +20,7 @@ type changeTracker struct {
 	mu sync.Mutex
 	// changed is initially true, which forces the first reconcile.
 	changed bool
-	// urgent is signalled if the reconcile should not wait for the next check.
+	// urgent is signalled if Run should reconcile without waiting for the next periodic check.
 	urgent chan struct{}
 }
 
@@ -46,8 +46,8 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch receives netlink events until ctx is done. Events for pods' links and for nftables are not urgent, because every pod
-// start and every other program's firewall change causes them.
+// watch receives netlink events until ctx is done. Events for pods' links and for nftables are only handled at the next periodic
+// check, because they are frequent. They occur whenever a pod starts or another program changes the firewall.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -2,15 +2,15 @@ package nft
 
 import "sync"
 
-// Exempt counts transactions that are known to leave a table unchanged, so that its owner need not check the table after them.
-// The zero value is ready to use. It is safe for concurrent use.
+// Exempt counts nftables transactions that are known not to affect a certain table. The owner of that table does not need to
+// check it after such transactions. The zero value is ready to use. Exempt is safe for concurrent use.
 type Exempt struct {
 	mu    sync.Mutex // keeps count consistent with the kernel's generation
 	count uint32
 }
 
-// Flush commits and counts the transaction of c. The transaction must not be a no-op, because the kernel would keep its generation,
-// and the count would then hide another program's transaction.
+// Flush commits the transaction of c and counts it. The transaction must change something. Otherwise the kernel does not increase
+// its generation number, and the extra count would hide a transaction of another program.
 func (e *Exempt) Flush(c *Conn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -21,7 +21,8 @@ func (e *Exempt) Flush(c *Conn) error {
 	return err
 }
 
-// Generation is like [Conn.Generation], but excludes the counted transactions. A nil Exempt excludes none.
+// Generation is like [Conn.Generation], but subtracts the number of transactions that Flush has counted. If e is nil, nothing is
+// subtracted.
 func (e *Exempt) Generation(c *Conn) (uint32, error) {
 	if e == nil {
 		return c.Generation()

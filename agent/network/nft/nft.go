@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// Chunk limits the set elements in one message, because a netlink attribute can be at most 64 KiB.
+	// Chunk is the maximum number of set elements in one message. The limit is needed because a netlink attribute can be at most 64 KiB.
 	Chunk = 500
 	// socketBytes is the socket's buffer size, which allows transactions of about a million elements.
 	socketBytes = 32 << 20
@@ -23,7 +23,7 @@ const (
 	BridgePrefix = "muster-"
 	// Source and Destination are the offsets of the addresses in the IPv4 header.
 	Source, Destination = 12, 16
-	// Register is the first 4-byte register. The parts of a concatenation use the following ones.
+	// Register is the first 4-byte register of nftables. A key that has several parts continues in the registers after it.
 	Register = unix.NFT_REG32_00
 )
 

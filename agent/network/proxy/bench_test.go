@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// numbered returns the i-th test Service, with one TCP port and four endpoints on loopback. Increasing shift by one replaces one
-// endpoint.
+// numbered returns test Service number i, which has one TCP port and four endpoints on loopback. The parameter shift is added to
+// the endpoints' addresses, so consecutive values give Services that differ in one endpoint.
 func numbered(i, shift int) *spec.ServiceRoute {
 	var endpoints []*machine
 	for n := range 4 {
@@ -39,7 +39,7 @@ func withServices(b *testing.B, n int) *agent {
 	return a
 }
 
-// withKubeProxy returns a node on which loadtest/peers/kubelet/kubeproxy has written the same Services.
+// withKubeProxy is like withServices, but the rules are written by kube-proxy (see loadtest/peers/kubelet/kubeproxy).
 func withKubeProxy(b *testing.B, n int) *agent {
 	a := withServices(b, 1) // only needed for the route to the service CIDR
 	a.model.kernel.conn.FlushRuleset()
@@ -99,7 +99,8 @@ func BenchmarkConnect(b *testing.B) {
 	}
 }
 
-// BenchmarkWrite reports the process's CPU time for one changed endpoint, and for checking the whole table as a restart does.
+// BenchmarkWrite reports the CPU time of two operations: changing one endpoint, and checking the whole table as the agent does
+// after a restart.
 func BenchmarkWrite(b *testing.B) {
 	cpu := func() int64 {
 		var ts unix.Timespec

@@ -63,7 +63,7 @@ type machine struct {
 	ip, node string
 }
 
-// restoringNamespace calls f, which may change the thread's network namespace, and changes it back.
+// restoringNamespace calls the function f and then restores the thread's network namespace, which f may have changed.
 func restoringNamespace(t testing.TB, f func()) {
 	runtime.LockOSThread()
 	was, err := netns.Get()
@@ -194,7 +194,7 @@ func (m *machine) mustReach(to string, servers ...*machine) {
 	}
 }
 
-// service forwards port 80 and node port 30080 to the endpoints, with both protocols.
+// service returns a Service that forwards port 80 and node port 30080 to the endpoints, for both TCP and UDP.
 func service(ip string, endpoints ...*machine) *spec.ServiceRoute {
 	s := &spec.ServiceRoute{ClusterIP: netip.MustParseAddr(ip)}
 	var ports []spec.EndpointPort
@@ -269,7 +269,8 @@ func (a *agent) routes() int {
 	return len(routes)
 }
 
-// cluster has two nodes without a default route, pods a and b on the first, pod c on the second, and an outside host.
+// cluster consists of two nodes and an outside host. Pods a and b are on the first node, and pod c is on the second. The nodes
+// have no default route.
 type cluster struct {
 	n1, n2           *agent
 	a, b, c, outside *machine

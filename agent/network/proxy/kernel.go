@@ -104,7 +104,7 @@ func (k *kernel) hasRules(chains []chain) (bool, error) {
 	return true, nil
 }
 
-// subtract reads the named sets from the kernel and decrements d for each of their elements.
+// subtract reads the named sets from the kernel. For each element that it finds, it decrements the element's count in d.
 func (k *kernel) subtract(d delta, sets ...string) error {
 	seen := map[element]bool{} // a listing can repeat elements while the kernel resizes a set
 	for _, name := range sets {
@@ -131,7 +131,7 @@ func chainOfVerdict(data []byte) string {
 	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
 }
 
-// queueDelete adds the deletion of a table, which may be missing, to the transaction.
+// queueDelete adds the deletion of a table to the transaction. The deletion succeeds even if the table does not exist.
 func (k *kernel) queueDelete(t *nftables.Table) { k.tx.DelTable(k.tx.AddTable(t)) }
 
 // queueChain adds a chain to the transaction, or replaces its rules.
@@ -166,7 +166,8 @@ func (k *kernel) replace(chains []chain, elements delta) error {
 	return k.commit(elements)
 }
 
-// commit changes elements in one transaction. It fails as a whole if an element to delete is missing.
+// commit adds and deletes the set elements in d in one transaction. The whole transaction fails if it tries to delete an element
+// that does not exist.
 func (k *kernel) commit(d delta) (err error) {
 	deleted, added, queued := map[string][]nftables.SetElement{}, map[string][]nftables.SetElement{}, map[string]bool{}
 	for e, n := range d {
@@ -223,8 +224,8 @@ func (k *kernel) claim(cidr netip.Prefix) error {
 	return err
 }
 
-// route adds a route to cidr, so that local programs can reach Services even without a default route. The kernel selects a route
-// and a source address before it applies NAT rules.
+// route adds a route to cidr, so that local programs can reach Services even without a default route. The route is needed because
+// the kernel selects a route and a source address before it applies NAT rules.
 func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	r := &netlink.Route{
 		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),

@@ -12,12 +12,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Node ports are open on every address of the node, so their frontends have one of these placeholders as the address.
+// A node port is open on every address of the node. Its frontend therefore has no real address, and uses one of these
+// placeholders instead.
 var (
 	// anyClient is the placeholder address of a node port's default frontend.
 	anyClient = netip.IPv4Unspecified()
-	// externalClient is the placeholder address of a frontend with only this node's endpoints. For clients outside the node, it
-	// takes precedence over anyClient.
+	// externalClient is the placeholder address of a frontend that forwards only to endpoints on this node. If such a frontend
+	// exists, clients outside the node use it instead of the anyClient frontend.
 	externalClient = anyClient.Next()
 )
 
@@ -37,7 +38,7 @@ type backend struct {
 	unreachable bool
 }
 
-// frontendsOf returns the frontends of a Service, which may be nil.
+// frontendsOf returns the frontends of the Service s, each with its backend. It returns nil if s is nil.
 func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 	if s == nil || !s.ClusterIP.Is4() {
 		return nil
@@ -76,7 +77,7 @@ type element struct{ set, key, value string }
 // delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.
 type delta map[element]int
 
-// count adds n to the entry of each set element that implements frontend f.
+// count finds the set elements that are needed to forward frontend f to backend b, and adds n to their entries in d.
 func (d delta) count(f frontend, b backend, n int) {
 	key := string(f.addr.AsSlice()) + string([]byte{f.protocol, 0, 0, 0}) + encodePort(f.port)
 	if f.addr == anyClient || f.addr == externalClient {

@@ -34,8 +34,8 @@ const (
 	// retryAfter is the pause after a failure. If agents share the table, it also gives this agent time to receive the updates
 	// that the others have already applied.
 	retryAfter = 100 * time.Millisecond
-	// maxFailures is the number of consecutive failed audits after which the whole table is replaced. If that fails too, the
-	// error is reported.
+	// maxFailures is how often audit may fail in a row before the proxy replaces the whole table. If the replacement also fails,
+	// the error is reported.
 	maxFailures = 3
 )
 
@@ -47,7 +47,8 @@ type Config struct {
 	Address func() netip.Addr
 	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
-	// Exempt counts the pod network's transactions, so that starting a pod causes no check of the whole table. It may be nil.
+	// Exempt counts the nftables transactions of the pod network. The proxy ignores those transactions, so that it does not check
+	// its whole table each time a pod starts. Exempt may be nil.
 	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
@@ -64,11 +65,11 @@ type Proxy struct {
 	wake chan struct{}
 
 	mu      sync.Mutex
-	pending spec.ServiceUpdate // merged updates
+	pending spec.ServiceUpdate // the updates that Run has not applied yet, merged into one
 
 	// Only Run uses the remaining fields.
 	kernel    *kernel
-	presence  *net.UnixConn // bound to owner.socket, unless another agent has it
+	presence  *net.UnixConn // bound to the address owner.socket; nil if another agent has bound it
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
@@ -79,7 +80,7 @@ type Proxy struct {
 	status    string
 }
 
-// New returns a proxy that changes nothing before Run and the first full update.
+// New returns a proxy. The proxy does not change the kernel until Run is called and the first full update has arrived.
 func New(cfg Config, log *slog.Logger) *Proxy {
 	return &Proxy{
 		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady,
@@ -126,8 +127,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 // idle reports whether the node needs no nftables table. A node without a pod network needs one only while a Service exists.
 func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
 
-// merge applies an update to the desired state and returns the changes to the table. sweep is true if flows or affinity records
-// may have become stale.
+// merge applies an update to the desired state and returns the changes to the table. The result sweep is true if the update may
+// have made conntrack entries or session affinity records stale.
 func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	if u.Full {
 		p.cidr = u.CIDR
@@ -145,7 +146,7 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 			}
 		}
 	}
-	for name := range u.Services { // all removals come first: an address can move to another Service
+	for name := range u.Services { // remove old frontends first, because an address can move to another Service
 		for f := range p.cfg.frontendsOf(p.services[name]) {
 			count(f, -1)
 			delete(p.frontends, f)
@@ -192,7 +193,8 @@ func (p *Proxy) hasChecksum(sum checksum) bool {
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
 }
 
-// audit makes the table and the route match the wanted state. It reads the table only if it may differ.
+// audit makes the table and the route match the desired state. It reads the table only if an update is still unwritten or another
+// process may have changed the table.
 func (p *Proxy) audit() (err error) {
 	if p.idle() && !p.dirty {
 		return nil
@@ -219,7 +221,8 @@ func (p *Proxy) audit() (err error) {
 	if err == nil && !p.idle() {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
-	// Delete stale flows again. The sweep in applyPending misses flows whose first packet was being processed during the update.
+	// Delete stale flows a second time. The first deletion, in applyPending, misses a flow if the kernel was processing its first
+	// packet during the update.
 	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}
@@ -270,7 +273,7 @@ func (p *Proxy) finish(err error) time.Duration {
 		if p.failures++; p.failures <= maxFailures {
 			return retryAfter
 		}
-		status, _, _ = strings.Cut(err.Error(), "\n") // the kernel may refuse every message of a transaction
+		status, _, _ = strings.Cut(err.Error(), "\n") // keep only the first line, because there may be one error per message
 	}
 	if status != p.status {
 		p.status = status

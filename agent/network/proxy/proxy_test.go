@@ -214,7 +214,7 @@ func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
 			check(t, c.a.ask("tcp", web).err)
 		}
 	}
-	// A different service CIDR changes the rules and so replaces the whole table, as an upgrade can.
+	// Changing the service CIDR changes the rules, so the agent replaces the whole table. The same can happen in an upgrade.
 	c.n1.stop()
 	c.n1.cidr = netip.MustParsePrefix("10.96.0.0/15")
 	c.n1.start()
@@ -255,7 +255,7 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 		t.Fatal("restarting a pod caused a check of the whole table")
 	}
 
-	// Attaching the pod again changes no element. That must not cancel out a foreign transaction.
+	// Attach the pod again, which changes no set element. The proxy must still notice the transaction of another program.
 	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
 	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
 	c.n1.mustReach(web, c.c)
@@ -351,7 +351,7 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// A random index can select the last of n endpoints only if its upper bound is at least n.
+		// The last of n endpoints can only be selected by rules that draw a random index with an upper bound of at least n.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

@@ -22,7 +22,7 @@ const (
 
 	// rememberChain is the name format of the chains that fill clientsMap. There is one for each timeout, in seconds.
 	rememberChain = "remember_%d"
-	// maxClients limits clientsMap. Further clients get no session affinity.
+	// maxClients is the maximum number of entries in clientsMap. When the map is full, new clients get no session affinity.
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
@@ -77,7 +77,8 @@ var (
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort returns a copy of the given rule that replaces the loaded address with a node port's placeholder address.
+// nodePort takes a rule that loads a frontend's key, and returns a modified copy. The copy replaces the address in the key with
+// the given placeholder address.
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
@@ -119,12 +120,13 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	})
 }
 
-// balance returns chains that send a connection to the client's previous endpoint or to a random one. They reject the connection
-// if there is no endpoint.
+// balance returns chains that send a connection to the client's previous endpoint or to a random endpoint. The chains reject the
+// connection if there is no endpoint.
 //
-// A rule cannot read the upper bound of a random number from a map. One chain per Service would avoid that, but the kernel
-// validates all chains on every change. The rules therefore draw random indexes with decreasing bounds until an endpoint exists
-// (rejection sampling).
+// A rule cannot read the upper bound of a random number from a map, so it cannot use a Service's number of endpoints. One chain
+// per Service would solve that, but would be slow, because the kernel validates all chains on every change. Instead, each rule
+// draws a random index and looks it up. If no endpoint has that index, the next rule tries a smaller upper bound (rejection
+// sampling).
 func balance(name string, frontend rule) []chain {
 	large := chain{name: name + "_large"}
 	rules := []rule{
@@ -146,7 +148,8 @@ func balance(name string, frontend rule) []chain {
 	return []chain{large, {name, nil, rules}}
 }
 
-// bounds returns the decreasing upper bounds for balance. With up to maxEndpoints/4 endpoints, each gets an equal share within 1%.
+// bounds returns the upper bounds of the random indexes that balance draws, in decreasing order. If a frontend has at most
+// maxEndpoints/4 endpoints, each endpoint gets an equal share of the connections, within 1%.
 func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
