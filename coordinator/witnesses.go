@@ -50,12 +50,14 @@ func memberStates(m *membership.Membership) func() map[string]string {
 	}
 }
 
-// ringSeed positions member names on the hash ring from which witnesses are chosen.
+// ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses returns up to limit live agents to ask about a node, preferring agents in other zones. It uses consistent
-// hashing on the node and the round. This spreads the requests after a large outage, and keeps the choice stable while other
-// members join or leave.
+// chooseWitnesses returns the live agents to ask about a node, and prefers agents in other zones. The argument limit is the
+// maximum number of agents.
+//
+// The choice uses consistent hashing of the node's name and the round number. This spreads the requests over many agents after a
+// large outage. It also keeps the choice stable while other members join or leave.
 func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
 		sameZone bool
@@ -91,8 +93,8 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers removes the members on this machine, because they share the coordinator's network faults. If the guard to
-// check is also on this machine, all members are kept. The slice is modified in place.
+// independentMembers removes the members that run on the coordinator's machine, because a network fault of the coordinator would
+// affect them too. However, it keeps all members if the guard's address is also on this machine. It modifies the slice in place.
 func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members
@@ -100,7 +102,8 @@ func independentMembers(members []membership.Member, guard string, local func(ad
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return local(m.Address) })
 }
 
-// askWitnesses implements leader.WitnessChecker on the gossip. It queries the witnesses in parallel and waits up to 1.5 s.
+// askWitnesses returns a leader.WitnessChecker that uses gossip members as witnesses. The checker queries the witnesses in
+// parallel and waits up to 1.5 s.
 func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessChecker {
 	return func(ctx context.Context, q leader.WitnessRequest, report func(failover.Witness)) int {
 		ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)

@@ -15,7 +15,7 @@ import (
 func number(n int32) *spec.IntOrPercent  { return &spec.IntOrPercent{Value: n} }
 func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, Percent: true} }
 
-// startRollout returns a world with ready pods whose template has just changed.
+// startRollout returns a simulated Deployment at the start of a rollout. Its pods are ready, and its template has just changed.
 func startRollout(replicas int32, s spec.Strategy) *world {
 	w := &world{d: deployment(replicas, "a")}
 	w.d.Spec.Strategy = s
@@ -359,7 +359,7 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	})
 }
 
-// checkOrder checks that no ready old pod is deleted while an unready one remains.
+// checkOrder checks the order in which old pods are deleted. All unready pods must be deleted before any ready pod.
 func checkOrder(t *rapid.T, w *world, before []Pod, out Decision) {
 	hash := spec.TemplateHash(&w.d.Spec.Template)
 	gone := map[string]bool{}

@@ -21,7 +21,7 @@ type Pod struct {
 	*spec.Pod
 	// Ready is the pod's Ready condition. Bound is true if the pod has a node.
 	Ready, Bound bool
-	// ReadySince is when the pod became ready, by its node's clock.
+	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
 	Phase      spec.Phase
 }
@@ -33,12 +33,12 @@ type Decision struct {
 	Delete []*spec.Pod
 	// Remove is set when the Deployment is being deleted and its last pod has gone.
 	Remove bool
-	// Record, if not nil, is a revision that must be written before any other change. Forget lists the revisions beyond the
-	// history limit.
+	// Record is a revision to store, or nil. The caller must store it before making any other change. Forget lists the revisions
+	// to delete, because they exceed the history limit.
 	Record *spec.DeploymentRevision
 	Forget []*spec.DeploymentRevision
 	Status spec.DeploymentStatus
-	// Recheck is when to call Decide again even without new input, or zero if that is not needed.
+	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
 	Recheck time.Time
 }
 
@@ -49,11 +49,12 @@ type Input struct {
 	Pods []Pod
 	// History contains the stored revisions in any order.
 	History []*spec.DeploymentRevision
-	// RestartsDeferred explains why the restart limiter defers restarts, or is empty.
+	// RestartsDeferred explains why the restart limiter defers restarts. It is empty if no restarts are deferred.
 	RestartsDeferred string
-	// DeferralUnknown keeps the existing RestartsHeld condition, because the limiter's state is not known yet.
+	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsHeld
+	// condition.
 	DeferralUnknown bool
-	// Suffix returns a new random suffix for each call.
+	// Suffix returns a new random suffix for a pod name on each call.
 	Suffix func() string
 	Now    time.Time
 }
@@ -91,7 +92,7 @@ type rollout struct {
 	Input
 	hash               string
 	surge, unavailable int
-	// live contains the pods that are neither terminating nor finished. gone marks the pods that this decision deletes.
+	// live contains the pods that are neither terminating nor finished. The set gone contains the pods that this decision deletes.
 	live []Pod
 	gone map[*spec.Pod]bool
 	// newest is the latest revision, or nil. A paused Deployment creates pods from it.
@@ -104,7 +105,8 @@ func (r *rollout) want() int { return int(r.Spec.Replicas) }
 // isCurrent reports whether a pod was created from the current template.
 func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
-// available reports whether a pod has been ready for minReadySeconds. If that time is still running, it schedules a recheck.
+// available reports whether a pod has been ready for at least minReadySeconds. If the pod has been ready for a shorter time, it
+// schedules a recheck.
 func (r *rollout) available(p Pod) bool {
 	if !p.Ready {
 		return false
@@ -123,8 +125,8 @@ func (r *rollout) recheck(at time.Time) {
 	}
 }
 
-// finished reports whether a pod has terminated and should be replaced. It waits for minLife, so that pods that fail immediately
-// are not recreated in a tight loop.
+// finished reports whether a pod has terminated and should be replaced. A pod that is younger than minLife is not replaced yet.
+// Otherwise, a pod that fails immediately would be recreated in a tight loop.
 func (r *rollout) finished(p Pod) bool {
 	if !p.Phase.Final() {
 		return false
@@ -156,12 +158,13 @@ func (r *rollout) delete(p Pod) {
 	}
 }
 
-// remaining counts the live pods that this decision keeps. The filter may be nil.
+// remaining counts the live pods that match the filter and are not deleted by this decision. A nil filter matches all pods.
 func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
 
-// partition splits the live pods into those of the current template and those of old templates, each in deletion order.
+// partition splits the live pods into two lists: pods with the current template and pods with an old template. Both lists are
+// sorted by deletionOrder.
 func (r *rollout) partition() (fresh, stale []Pod) {
 	for _, p := range r.live {
 		if r.isCurrent(p) {
@@ -175,7 +178,8 @@ func (r *rollout) partition() (fresh, stale []Pod) {
 	return fresh, stale
 }
 
-// deleteSurplus deletes current pods beyond the desired replicas, and returns the rest.
+// deleteSurplus deletes pods from the start of the list until their number is at most the desired replica count. It returns the
+// remaining pods.
 func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 	surplus := max(0, len(fresh)-r.want())
 	for _, p := range fresh[:surplus] {
@@ -188,8 +192,8 @@ func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
-	// As in Kubernetes, keep enough old pods for the case that no further new pod becomes available. Unavailable old pods are
-	// deleted first, but within the same budget, because they may recover.
+	// As in Kubernetes, keep enough old pods to reach minAvailable even if no more new pods become available. Unavailable old
+	// pods are deleted first. They still count toward the limit on deletions, because they might recover.
 	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
@@ -247,7 +251,7 @@ func (r *rollout) scalePaused() {
 		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
 		r.shrink(maxPods, all, func(Pod) bool { return true })
 	}
-	shrink(r.want() + r.surge) // a paused rollout may keep its surge
+	shrink(r.want() + r.surge) // a paused rollout may keep up to maxSurge extra pods
 	hashes := map[string]bool{}
 	for _, p := range r.live {
 		if !r.gone[p.Pod] {

@@ -25,7 +25,8 @@ func deployment(replicas int32, command string) *spec.Deployment {
 	}
 }
 
-// world applies decisions to a list of pods. Deleted pods stay in the list as terminating until the test removes them.
+// world simulates a Deployment by applying decisions to a list of pods. A deleted pod stays in the list, marked as terminating,
+// until the test removes it.
 type world struct {
 	d       *spec.Deployment
 	pods    []Pod
@@ -157,8 +158,8 @@ func TestScalingDownTakesAPodWithoutANodeBeforeOneThatIsNotReadyYet(t *testing.T
 func TestANewTemplateReplacesPodsStepByStep(t *testing.T) {
 	for _, tc := range []struct {
 		replicas           int32
-		created, deleted   int // in the first step, with all pods ready
-		created2, deleted2 int // in the second step, after the first has completed
+		created, deleted   int // pod counts of the first step, in which all pods are ready
+		created2, deleted2 int // pod counts of the second step, after the first step has completed
 		availableThrough   bool
 	}{
 		{replicas: 1, created: 1, deleted: 0, created2: 0, deleted2: 1, availableThrough: true},
@@ -263,7 +264,8 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// One new pod is unready and one old pod is ready, so only the total count shows that the rollout is incomplete.
+	// There is one updated pod and one ready pod, as in a complete rollout. Only the total of two pods shows that the rollout is
+	// incomplete.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}

@@ -16,8 +16,8 @@ import (
 // suffix is appended to a path to name its temporary file.
 const suffix = ".new"
 
-// Write replaces the file with a new one of mode perm. On error, the file is unchanged. Write does not sync, so a machine crash
-// may undo it or leave an empty file.
+// Write replaces the file with a new file that has the permissions perm. On error, the file is unchanged. Write does not sync the
+// data to disk, so a machine crash may restore the old content or leave an empty file.
 func Write(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, false)
 }
@@ -27,10 +27,11 @@ func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, true)
 }
 
-// Rewrite is a faster Write or WriteDurable for files that change often. It swaps PATH and PATH.new and keeps both, which avoids
-// allocating an inode. Existing files keep their mode.
+// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It swaps PATH and PATH.new and keeps
+// both files, which avoids allocating an inode. Existing files keep their mode.
 //
-// Only the writer may read the file, because an open descriptor would see the content change two writes later.
+// Only the writer may read the file. Every second call overwrites the same inode, so another reader could see the content change
+// while it has the file open.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)

@@ -114,7 +114,8 @@ func (c *Config) Names() []string {
 	return names
 }
 
-// Context returns the named context. For an empty name, it returns the current context, or else the only context of the file.
+// Context returns the named context. If name is empty, it returns the current context. If there is no current context and the
+// file has only one context, it returns that context.
 func (c *Config) Context(name string) (Context, error) {
 	if name == "" {
 		name = c.CurrentContext
@@ -171,8 +172,8 @@ func (c *Context) TLS() (*tls.Config, error) {
 // window is the HTTP/2 flow control window, in bytes.
 const window = 4 << 20
 
-// Dial returns a connection to the context's server, which is established on the first call. It accepts messages of up to 64 MiB.
-// Calls fail if the server is silent for 25 s. The caller must close the connection.
+// Dial returns a connection to the context's server. The connection is established by the first RPC, and accepts messages of up
+// to 64 MiB. RPCs fail if the server is silent for 25 s. The caller must close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conf, err := c.TLS()
 	if err != nil {

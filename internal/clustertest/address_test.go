@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// greeterPod writes "ok" to each connection on port 8080. Its parameters are the name, the node and hostNetwork.
+// greeterPod is the manifest of a pod that writes "ok" to each connection on port 8080. The format arguments are the pod name,
+// the node name and the value of hostNetwork.
 const greeterPod = `apiVersion: v1
 kind: Pod
 metadata: {name: %s}
@@ -72,7 +73,7 @@ func readGreeting(address string) error {
 	return err
 }
 
-// downtime returns the time from start to the last failure, and reports whether failures have stopped.
+// downtime returns the duration between the given start time and the last failure. It also reports whether the failures have stopped.
 func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
@@ -83,8 +84,8 @@ func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	// All servers must detect their own addresses. The coordinator has no default route, and the agents know its current and
-	// future address.
+	// All servers must detect their own addresses. The coordinator has no default route. The agents are given both the
+	// coordinator's current address and the address that it gets later.
 	c := Start(t, 0, OnHosts(t, 3), WithLease(10*time.Second, 10*time.Second),
 		WithCoordinator("--listen=:7700", "--http-listen=:0", "--gossip-listen=:0"))
 	for i := range 3 {

@@ -23,7 +23,7 @@ import (
 // prometheusHost is a host without an agent, so that Prometheus is not affected by the faults.
 const prometheusHost = "node-4"
 
-// The test uses the files in deploy/. It only shortens their intervals and "for" durations.
+// The test uses the Prometheus configuration and alert rules in deploy/. It only shortens their intervals and "for" durations.
 func TestAlertsFireInPrometheus(t *testing.T) {
 	Binary(t)
 	if _, err := exec.LookPath("prometheus"); err != nil && os.Getenv("CI") == "" {
@@ -36,7 +36,7 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	p := startPrometheus(c)
 	c.Apply(sleepers("web", 2) + podOn("node-2", "database", `command: [sleep, "1000000"], resources: {requests: {cpu: 500m}}`))
 	p.await(`count(up == 1) == 4 and sum(muster_pods_by_state{state="Ready"}) == 3`)
-	// The real disk and the load of the test machine are not under the test's control.
+	// No alert may be active. Ignore the alerts about the test machine's real disk and load, which the test can't control.
 	p.await(`absent(ALERTS{alertname!="MusterProbesLate"} unless ALERTS{alertname="MusterDiskAlmostFull", node!="node-3"})`)
 
 	t.Log("a lost node, a full disk, broken workloads, failing snapshots and expiring certificates")
@@ -186,7 +186,7 @@ func startPrometheus(c *Cluster) *prometheus {
 	return p
 }
 
-// await waits until every query returns a series. It polls them as one query, because each poll starts a process.
+// await waits until every query returns a series. It combines them into a single query, because each request starts a promtool process.
 func (p *prometheus) await(queries ...string) {
 	p.c.t.Helper()
 	ask := func(query string) string {
@@ -204,7 +204,8 @@ func (p *prometheus) await(queries ...string) {
 	}
 }
 
-// awaitAlerts waits until all alerts fire. Each is a name without the prefix Muster, optionally followed by a label matcher.
+// awaitAlerts waits until all the given alerts fire. Each argument is an alert name without the prefix "Muster". A label matcher
+// may follow the name.
 func (p *prometheus) awaitAlerts(alerts ...string) {
 	p.c.t.Helper()
 	var queries []string

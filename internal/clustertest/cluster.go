@@ -38,7 +38,8 @@ type Cluster struct {
 	join  string
 	// env lists additional environment variables for the servers.
 	env []string
-	// net has one simulated host per server, or is nil on loopback. colocated names an agent that shares the coordinator's host.
+	// net has one simulated host per server. It is nil if the servers use loopback. The field colocated is the name of an agent
+	// that runs on the coordinator's host.
 	net       *hoststest.Net
 	colocated string
 	// coordinatorFlags are appended to the coordinator's default flags.
@@ -130,7 +131,7 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, o := range opts {
 		o(c)
 	}
-	// t.TempDir includes the test's name, which can exceed the length limit of Unix socket paths.
+	// Avoid t.TempDir. Its path includes the test's name, so Unix socket paths in it could be too long.
 	dir, err := os.MkdirTemp("", "muster-")
 	if err != nil {
 		t.Fatal(err)
@@ -232,7 +233,8 @@ func (c *Cluster) start(name string, args ...string) *Process {
 	return p
 }
 
-// inherited returns the path of a file that every server inherits as an open descriptor. Tests check that it does not leak to children.
+// inherited returns the path of a file that every server inherits as an open descriptor. Tests check that the servers do not pass
+// this descriptor to their child processes.
 func (c *Cluster) inherited() string { return filepath.Join(c.Dir, "inherited") }
 
 // launch starts cmd on the named server's host.
@@ -452,7 +454,7 @@ func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() boo
 			c.dump()
 			c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
 		}
-		// Most conditions start a process. Sleep in proportion to their cost, so that parallel tests do not saturate the CPU.
+		// Most conditions start a process. Sleep longer after a slow check, so that parallel tests do not saturate the CPU.
 		time.Sleep(max(20*time.Millisecond, 2*time.Since(asked)))
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// instanceLog detects concurrent instances of a container, which each write a random ID repeatedly. Unlike Writers, it also
-// detects two instances with the same epoch.
+// instanceLog detects instances of a container that run at the same time. Each instance repeatedly writes its own random ID to a
+// shared file. Unlike Writers, instanceLog can distinguish two instances with the same epoch.
 type instanceLog struct{ *Writers }
 
 func (l instanceLog) manifest(name string) string {

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// spawnerEnv names a variable that makes the test binary run spawn instead of the tests. Its value is the period.
+// spawnerEnv is the name of an environment variable. If it is set, the test binary calls spawn instead of running the tests. The
+// variable's value is the period argument of spawn.
 const spawnerEnv = "MUSTER_TEST_SPAWN"
 
 func TestMain(m *testing.M) {
@@ -177,7 +178,8 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	t.Logf("%v per attempt (n=%d): agent %v, supervisors %v (n=%d), containers %v; baseline %v (n=%d); overhead %v",
 		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside),
 		containers/time.Duration(done), alone, n, each-alone)
-	// The goal is 20% overhead. The limit is relative because the cost of starting a command varies sevenfold between machines.
+	// The goal is an overhead of 20%. The limit is a ratio, because starting a command costs seven times more on some machines
+	// than on others.
 	if each > 2*alone {
 		t.Errorf("an attempt costs %v, more than twice as much as its command", each)
 	}

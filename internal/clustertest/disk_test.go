@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startWithSmallDisk starts two nodes for a parallel test, and returns the data directory of node-2, which has 96 MiB.
+// startWithSmallDisk marks the test as parallel and starts a cluster with two nodes. It also returns the data directory of
+// node-2, which is a file system of only 96 MiB.
 func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
 	t.Helper()
 	if os.Geteuid() != 0 {

@@ -52,7 +52,8 @@ spec:
   containers: [{name: main, image: "IMAGE", command: [no-such-program, --flag]}]
 `
 
-// awaitOutput repeats a client command until its stdout or stderr contains want, and returns both.
+// awaitOutput repeats a client command until its output contains the string want. It returns the output, which is stdout followed
+// by stderr.
 func (c *Cluster) awaitOutput(command, want string) string {
 	c.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {

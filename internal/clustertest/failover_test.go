@@ -37,7 +37,7 @@ func (c *Cluster) mustHaveOneWriter(w *Writers) []int64 {
 	return epochs
 }
 
-// fault is a node failure. begin injects it and end repairs it.
+// fault is a simulated node failure. The function begin causes the failure, and the function end repairs the node.
 type fault struct {
 	begin, end func(c *Cluster, node string)
 }
@@ -167,7 +167,8 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 	}
 }
 
-// awaitThreads lifts a pod's CPU limit until the pod has the given number of threads. Starting them under the limit would take minutes.
+// awaitThreads removes a pod's CPU limit, waits until the pod has the given number of threads, and restores the limit. With the
+// limit in place, starting the threads would take minutes.
 func (c *Cluster) awaitThreads(node, pod string, milliCPU, threads int64) {
 	c.t.Helper()
 	groups, err := cgroup.New(cgroup.Config{DataDir: c.dataDir(node)})

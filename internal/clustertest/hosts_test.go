@@ -49,7 +49,7 @@ func TestOnHostsFencedPodMovesWithoutOverlap(t *testing.T) {
 	}
 }
 
-// The coordinator admits a rebooted node only when no pod from its previous boot can still be running.
+// The coordinator admits a rebooted node only after all pods from before the reboot have certainly stopped.
 func TestOnHostsFencedPodRestartsAfterRebootWithoutOverlap(t *testing.T) {
 	Binary(t)
 	t.Parallel()
@@ -173,7 +173,7 @@ func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 				c.Process(name).Wait(t, 15*time.Second)
 			}
 			c.net.Kill("coordinator")
-			if rounds(t) >= 20 { // soak runs also cover a downtime longer than the lease
+			if rounds(t) >= 20 { // "make soak" also tests a downtime that is longer than the lease
 				time.Sleep(20 * time.Second)
 			}
 			c.net.Boot("coordinator")

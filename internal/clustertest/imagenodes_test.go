@@ -17,7 +17,8 @@ import (
 
 var sleepForever = imagetest.Config{Cmd: []string{"sleep", "1000000"}}
 
-// fastPod returns the manifest of a bare pod of failover class fast. container lists fields in YAML flow style, and more adds spec lines.
+// fastPod returns the manifest of a bare pod with the failover class "fast". The argument container holds the container's fields
+// in YAML flow style. Any further arguments are added as lines of the pod's spec.
 func fastPod(name, container string, more ...string) string {
 	return fmt.Sprintf(`---
 apiVersion: v1
@@ -62,7 +63,7 @@ stringData: {.dockerconfigjson: %q}
 	c.Eventually(30*time.Second, "a second node has the image", func() bool { return c.running("", 1) && len(c.nodesWith(image)) == 2 })
 	from := c.Pod("app").Spec.NodeName
 	standby := slices.DeleteFunc(c.nodesWith(image), func(n string) bool { return n == from })[0]
-	// Make the standby node the busiest, so that the scheduler can only prefer it for its cached image.
+	// Make the standby node the busiest node. If the scheduler still chooses it, the reason must be the cached image.
 	for i := range 4 {
 		c.Apply(fastPod(fmt.Sprint("busy-", i), "command: [sleep, infinity]", "nodeSelector: {kubernetes.io/hostname: "+standby+"}"))
 	}
@@ -131,7 +132,7 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
 	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever))
-	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // pods have a private /tmp
+	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // not in /tmp, because pods can't see the host's /tmp
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +148,8 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 		t.Errorf("a pod reads the node's credentials: %s", got)
 	}
 
-	// The pod stays bound when its node stops running images. Its command must not start on the host then.
+	// The pod stays bound when its node is reconfigured to refuse images. The node must not run the pod's command directly on the
+	// host instead.
 	c.KillMachine("node-1")
 	c.StartAgent("node-1", "--images=refuse")
 	c.eventuallyPrints("this node refuses images", "describe", "pod", "app")

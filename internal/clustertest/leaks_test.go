@@ -188,7 +188,8 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	if rounds(t) >= 20 {
 		pods = 200
 	}
-	// Each container leaves a locked directory in its writable layer, a file in an image volume, and a process in another session.
+	// Each container creates three things that are hard to clean up: a directory with mode 0 in its writable layer, a file in an
+	// image volume, and a process in another session.
 	image := imagetest.NewRegistry(t).Push(t, "app:1", imagetest.BusyBox(t, imagetest.Config{
 		Cmd:     []string{"sh", "-ec", "mkdir -p /a/b; chmod 0 /a; touch /data/f; setsid sleep 1000000 & touch /ready; exec sleep 1000000"},
 		Volumes: map[string]struct{}{"/data": {}},
@@ -197,7 +198,7 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	withImage := strings.NewReplacer(`command: [sleep, "1000000"]`, "image: "+image, `["true"]`, "[test, -e, /ready]")
 	c.churn(withImage.Replace(sleepers("many", pods)), pods)
 
-	// A leaked reference would keep the image in use.
+	// If a pod leaked its reference to the image, the image would stay in use and could not be removed.
 	c.Eventually(30*time.Second, "the image's layers are removed", func() bool {
 		_, _ = c.Try("image", "remove", image)
 		layers, _ := filepath.Glob(c.Dir + "/node-*/images/layers/*/bin")
@@ -212,7 +213,7 @@ func (c *Cluster) churn(manifest string, pods int) {
 	if rounds(c.t) >= 20 {
 		times = 10
 	}
-	if pods > 100 { // one exec probe per pod and second would overload small machines
+	if pods > 100 { // probing every pod once per second would overload small machines
 		manifest = strings.Replace(manifest, "periodSeconds: 1", "periodSeconds: 5", 1)
 	}
 	for i := range times {

@@ -18,7 +18,7 @@ import (
 // loadtestFailover returns a "muster loadtest failover" command and its temporary directory.
 func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // pods have a private /tmp
+	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // not in /tmp, because pods can't see the host's /tmp
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,8 @@ func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	}
 }
 
-// leftoverProcesses returns the command lines that mention dir or belong to the init process of a simulated host.
+// leftoverProcesses returns the command lines of two kinds of process: processes whose arguments contain dir, and the init
+// processes of simulated hosts.
 func leftoverProcesses(t *testing.T, dir string) (left []string) {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// A pod of failover class fast is deleted while its agent hangs. A fenced pod with the same name must wait until the old pod has stopped.
+// A pod with the failover class "fast" is deleted while its agent hangs. A new fenced pod with the same name must wait until the
+// old pod has stopped.
 func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
@@ -19,7 +20,7 @@ func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	agent := c.Process(from).Pid()
 	c.signal(syscall.SIGSTOP, agent)
 	defer c.signal(syscall.SIGCONT, agent)
-	c.Muster("delete", "pod", "single", "--timeout=20s") // returns when the node is lost, with the pod still running
+	c.Muster("delete", "pod", "single", "--timeout=20s") // this returns once the node is Lost; the pod is still running then
 	c.Apply(fenced)
 	c.Throughout(3*time.Second, "the first instance writes alone", func() bool { return len(c.mustHaveOneWriter(w)) == 1 })
 	if why := c.Muster("why", "single"); !strings.Contains(why, "may still run on "+from) {

@@ -53,7 +53,7 @@ func TestDryRunPlacesDeploymentsAndStoredPods(t *testing.T) {
 	alone := "affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: " +
 		"[{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: alone}}}]}}"
 	for manifest, fits := range map[string]bool{
-		deployment("alone", alone):                    true, // must not conflict with its own running replica
+		deployment("alone", alone):                    true, // the dry run must ignore the Deployment's own running pod
 		deployment("nowhere", "nodeSelector: {a: b}"): false,
 		"{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {nodeSelector: {a: b}, " + containers + "}}": false,
 	} {

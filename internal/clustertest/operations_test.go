@@ -63,7 +63,8 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	c.Eventually(30*time.Second, "the pods are ready", func() bool { return c.running("app=web", 2) })
 	c.Apply(podOn("node-1", "crashing", `command: ["false"]`))
 	c.KillMachine("node-2")
-	// This scrape has no client certificate. TestAlertsFireInPrometheus covers that metric.
+	// This metric appears only if the scraper has a client certificate, which this test does not use. TestAlertsFireInPrometheus
+	// checks the metric.
 	served := map[string]bool{"muster_scraper_certificate_not_after_timestamp_seconds": true}
 	var missing []string
 	// The failover histograms appear only after the first failover.

@@ -185,7 +185,7 @@ spec:
 	return p
 }
 
-// answers returns a peer's latest results. It returns an error if they may predate since.
+// answers returns a peer's latest results. It returns an error if the queries may have started before the given time.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)
@@ -203,7 +203,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures describes the queries after since that failed or had their source address rewritten. It returns "" if all succeeded.
+// failures describes the failed queries that started after the given time. A query also counts as failed if its source address
+// was rewritten. The result is "" if all queries succeeded.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {

@@ -17,7 +17,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// networkState lists a host's nftables tables, and its links and routes beyond those that it boots with.
+// networkState lists a host's nftables tables. It also lists the links and routes that were added after the host booted.
 func (c *Cluster) networkState(host string) (found []string) {
 	err := c.net.Do(host, func() error {
 		tables, err := new(nftables.Conn).ListTables()
@@ -131,7 +131,8 @@ spec:
 	}
 }
 
-// watchRules returns a function that reads the checksum of a node's Service maps, and one that counts their endpoints.
+// watchRules returns two functions that inspect a node's nftables maps for Services. The first function reads the checksum of the
+// maps, and the second counts their endpoints.
 func (c *Cluster) watchRules(node string) (checksum func() string, endpoints func() int) {
 	var conn *nftables.Conn
 	if err := c.net.Do(node, func() (err error) { conn, err = nftables.New(nftables.AsLasting()); return err }); err != nil {

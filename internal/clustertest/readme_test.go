@@ -26,7 +26,7 @@ func root() string { return cmp.Or(os.Getenv("MUSTER_ROOT"), filepath.Join("..",
 // example is a command from a "console" block of a document, with the output that the document shows.
 type example struct{ command, output string }
 
-// readExamples returns the examples of a document. It replaces port 8080, which parallel tests may use, with port.
+// readExamples returns the examples of a document. It replaces 8080 with the given port, because parallel tests may be using port 8080.
 func readExamples(t *testing.T, document, port string) (all []example) {
 	text, err := os.ReadFile(filepath.Join(root(), document))
 	if err != nil {
@@ -48,12 +48,13 @@ func readExamples(t *testing.T, document, port string) (all []example) {
 	return all
 }
 
-// shell runs commands like a user in a freshly built clone.
+// shell runs commands in an environment like that of a user who has just cloned and built muster.
 type shell struct {
 	t   *testing.T
 	dir string
 	env []string
-	// port replaces 8080. It is below the ephemeral range, so the kernel won't give it to another listener.
+	// port is used instead of port 8080 in the examples. It is below the ephemeral range, so the kernel won't give it to another
+	// listener.
 	port string
 }
 
@@ -86,7 +87,7 @@ func (s *shell) command(ctx context.Context, line string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a command that must succeed, and returns its standard output. An exported variable applies to later commands.
+// run runs a command that must succeed, and returns its standard output. An "export" command sets a variable for all later commands.
 func (s *shell) run(line string) string {
 	s.t.Helper()
 	if assignment, ok := strings.CutPrefix(line, "export "); ok {
@@ -145,7 +146,8 @@ func (s *shell) startDev() {
 	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
 }
 
-// cleanUpLater marks dir as a dev cluster, so that "dev cleanup" can stop the guard that outlives an agent.
+// cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The directory
+// is marked as a dev cluster, so that the command accepts it.
 func (s *shell) cleanUpLater(dir string) {
 	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if err != nil {
@@ -175,7 +177,8 @@ func (s *shell) importAsNginx() {
 	s.run("muster image import nginx.tar")
 }
 
-// stableWords removes what varies between runs from an output: the spacing, and all words that contain a digit.
+// stableWords normalizes the parts of an output that vary between runs. It collapses white space, and replaces each word that
+// contains a digit with "#".
 func stableWords(output string) string {
 	return strings.Join(strings.Fields(regexp.MustCompile(`\S*\d\S*`).ReplaceAllString(output, "#")), " ")
 }
@@ -222,7 +225,7 @@ func TestTourCommandsSucceed(t *testing.T) {
 			s.startDev()
 		case strings.HasPrefix(line, "muster port-forward"):
 			s.run("muster rollout status deployment/front")
-			t.Run("port-forward", func(t *testing.T) { // the subtest's end interrupts the command
+			t.Run("port-forward", func(t *testing.T) { // the command is interrupted when this subtest ends
 				s := &shell{t, s.dir, s.env, s.port}
 				s.start(line)
 				s.eventually("the forwarded port", s.portServesHTTP)

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// badLiveness returns the example back end and two front ends whose liveness probes depend on it, with shortened timings. The
-// front end named "unguarded" has the restart limiter disabled.
+// badLiveness returns a manifest with the example back end and two front ends, all with shortened timings. The liveness probes of
+// the front ends fail while the back end is down. The restart limiter is disabled for the front end named "unguarded".
 func badLiveness(t *testing.T) string {
 	t.Helper()
 	read := func(name string) string {
@@ -108,6 +108,6 @@ func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
 	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsReleased") {
 		t.Errorf("missing RestartsReleased event:\n%s", output)
 	}
-	// Zero restarts is also valid, because the limiter may engage before the first permit reaches its agent.
+	// A count of zero is also valid. The limiter may start to defer restarts before any agent has received permission for a restart.
 	t.Logf("%d of 4 front ends were restarted", len(ever))
 }

@@ -32,7 +32,7 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 	}
 }
 
-// minReadyDuring calls a function and returns the result of watchMinReady for the duration of the call.
+// minReadyDuring calls the given function, and runs watchMinReady until the function returns. It returns the result of watchMinReady.
 func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup

@@ -21,15 +21,15 @@ import (
 type realServer struct {
 	name, image string
 	port        int
-	// volume is the source of a volume at dataPath, in YAML. Both are empty for a pod without one.
+	// volume is a volume source in YAML, and dataPath is the mount path. Both are empty if the pod has no volume.
 	volume, dataPath string
-	// request is a bash command to run in the container. answer is its expected output, and logged is the expected text in the
-	// server's log.
+	// request is a bash command to run in the container. The field answer is the command's expected output. The field logged is
+	// the text that the server must log for the request.
 	request, answer, logged string
-	// write and read are commands. write stores data that must survive a restart, and read must then print "kept". Both are empty
-	// for a server without data.
+	// write is a command that stores data. The data must survive a restart, after which the command in the field read must print
+	// "kept". Both fields are empty if the server stores no data.
 	write, read string
-	// exitCode and stopLog show that the server has handled its stop signal.
+	// exitCode and stopLog are the expected exit code and log text after the server has handled its stop signal.
 	exitCode int
 	stopLog  string
 }
@@ -86,7 +86,7 @@ spec:
 	return text
 }
 
-// mustPrint runs a bash command in a pod and checks that its output contains want.
+// mustPrint runs a bash command in a pod and checks that the output contains the string want.
 func (c *Cluster) mustPrint(pod, command, want string) {
 	c.t.Helper()
 	if got, err := c.Try("exec", pod, "--", "bash", "-c", command); err != nil || !strings.Contains(got, want) {
@@ -98,7 +98,8 @@ func (c *Cluster) requestsLogged(s realServer) int {
 	return strings.Count(c.Muster("logs", s.name), s.logged)
 }
 
-// mustServe waits until the server is Ready in the given state, and checks that it answers a request and logs it.
+// mustServe waits until the server's pod is Ready and the callback returns true. It then checks that the server answers and logs
+// a request. The argument state is only used in failure messages.
 func (c *Cluster) mustServe(s realServer, state string, reached func(Pod) bool) {
 	c.t.Helper()
 	c.Eventually(5*time.Minute, s.name+" is Ready "+state, func() bool {
@@ -118,7 +119,8 @@ func (c *Cluster) mustServe(s realServer, state string, reached func(Pod) bool) 
 	c.Eventually(time.Minute, s.name+" logs the request "+state, func() bool { return c.requestsLogged(s) > before })
 }
 
-// serveImages serves the servers' images from the archives in dir, at an address of the coordinator's host.
+// serveImages runs a registry at the given address on the coordinator's host. The registry contains the servers' images, which
+// are loaded from the archives in dir.
 func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 	c.t.Helper()
 	registry := imagetest.NewRegistry(c.t)

@@ -16,7 +16,8 @@ import (
 	"time"
 )
 
-// fetchFrom gets a page over a new connection from a host, without a retry.
+// fetchFrom makes the given host send an HTTP GET request to the address, and returns the response body. It uses a new connection
+// and does not retry.
 func (c *Cluster) fetchFrom(host, address string) (string, error) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -89,7 +90,7 @@ func TestOnHostsTheShopWorksWithRealRedis(t *testing.T) {
 	}
 }
 
-// webBehindService has no preStop hook, and its program closes all connections at SIGTERM.
+// webBehindService is the manifest of a Deployment and its Service. The pods have no preStop hook, and close all connections on SIGTERM.
 const webBehindService = `apiVersion: v1
 kind: Service
 metadata: {name: web}
@@ -112,7 +113,8 @@ spec:
         readinessProbe: {httpGet: {path: /ready, port: 8080}, periodSeconds: 1}
 `
 
-// requestsDuring starts a request every 10 ms, from the hosts in turn, while do runs. It returns the failures by their start times.
+// requestsDuring starts a request every 10 ms while the callback runs. The hosts take turns sending the requests. It returns the
+// number of requests, and the errors keyed by the request's start time.
 func (c *Cluster) requestsDuring(address string, hosts []string, do func()) (sent int, failed map[time.Time]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -189,7 +191,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	limit, count := 3*time.Second, 1 // allow for load from parallel tests; only soak runs check the 2 s target
+	limit, count := 3*time.Second, 1 // allow for load from parallel tests; only "make soak" checks the target of 2 s
 	if rounds(t) > 2 {
 		limit, count = 2*time.Second, rounds(t)
 	}

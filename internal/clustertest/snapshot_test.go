@@ -69,7 +69,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Muster("delete", "secret", "s")
 	before := c.sleeping(fast)
 
-	// SIGKILL prevents a shutdown extension, so fenced pods have only their 10 s lease.
+	// A graceful shutdown would extend the leases. After SIGKILL, fenced pods have only their normal lease of 10 s.
 	p := c.Process("coordinator")
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
 
 	if rounds(t) < 20 {
-		return // the rest takes more than two minutes, so only soak runs include it
+		return // the rest takes more than two minutes, so it runs only in "make soak"
 	}
 	// The pod that moved after the snapshot restarts with a higher epoch once all old leases have expired.
 	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })

@@ -25,7 +25,7 @@ type terminal struct {
 	mu         sync.Mutex
 	shown      bytes.Buffer
 	readingEnd chan struct{}
-	// after records the terminal modes after the program has exited.
+	// after holds the modes that the terminal had when the program exited.
 	after unix.Termios
 }
 
@@ -88,8 +88,8 @@ func (u *terminal) screen() string {
 	return u.shown.String()
 }
 
-// catches reports whether the program has installed a handler for s. Background jobs start with SIGINT ignored, so a signal sent
-// earlier would be lost.
+// catches reports whether the program has installed a handler for the signal s. A background job ignores SIGINT until it installs
+// a handler, so a signal sent before then would be lost.
 func (u *terminal) catches(s syscall.Signal) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", u.cmd.Process.Pid))
 	if err != nil {

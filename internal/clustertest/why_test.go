@@ -83,7 +83,7 @@ spec:
 		if failed != 2 {
 			t.Errorf("got %d failed attempts, want 2: %+v", failed, sick)
 		}
-		// Poll, because the diagnosis mentions no backoff while the container is starting.
+		// Poll, because the diagnosis does not mention the backoff while the container is starting.
 		c.Eventually(10*time.Second, "the crash is diagnosed", func() bool {
 			s := why("crash")
 			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") &&

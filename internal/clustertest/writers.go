@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-// Writers detects concurrent instances of a fenced pod. Each instance repeatedly appends its epoch to a shared counter file.
-// Small appends are atomic, so an older epoch after a newer one proves that two instances overlapped.
+// Writers detects instances of a fenced pod that run at the same time. Each instance repeatedly appends its epoch to a shared
+// counter file. Small appends are atomic, so the file shows the order of the writes. If an older epoch follows a newer epoch, two
+// instances overlapped.
 type Writers struct {
 	path string
 }
@@ -28,8 +29,8 @@ func (c *Cluster) NewWriters(name string) *Writers {
 	return &Writers{path: filepath.Join(dir, name)}
 }
 
-// Manifest returns a fenced pod that writes to the counter file. The writer is a daemon in a new session, so killing the
-// container's process group does not stop it.
+// Manifest returns a fenced pod that writes to the counter file. The writing process is started with setsid, so it would survive
+// if only the container's process group were killed.
 func (w *Writers) Manifest(name string) string {
 	return w.manifest(name, "",
 		"(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")

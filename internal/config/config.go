@@ -57,8 +57,10 @@ func Secret(flags *pflag.FlagSet, names ...string) {
 	}
 }
 
-// Resolve sets each flag that is not on the command line from environ (in the format of os.Environ), or else from the file. Call
-// it once, after parsing the command line. An error is one line that names the setting and its source.
+// Resolve sets the flags that were not given on the command line. It takes their values from the environment first, and from the
+// config file second. The list environ has the format of os.Environ.
+//
+// Call Resolve once, after parsing the command line. An error is one line that names the setting and its source.
 func (s *Settings) Resolve(environ []string) error {
 	env, err := s.environment(environ)
 	if err != nil {
@@ -110,8 +112,8 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	return values, nil
 }
 
-// fromFile applies the settings in the file that neither env nor the command line overrides. It checks the names and types of all
-// entries.
+// fromFile applies the settings in the config file. It skips settings that are overridden by the environment or the command line,
+// but still checks their names and types.
 func (s *Settings) fromFile(env map[string]string) error {
 	f, err := os.Open(s.file)
 	if err != nil {
@@ -187,8 +189,8 @@ func decode(b []byte) (map[string]any, error) {
 	return values, nil
 }
 
-// flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects values whose spelling YAML may have
-// changed, such as an unquoted yes or 0x10 for a string flag.
+// flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects a value if the YAML parser may have
+// changed its text. For example, a string flag does not accept an unquoted "yes" or "0x10", which the parser reads as true or 16.
 func flagValues(value any, kind string) ([]string, error) {
 	isList := strings.HasSuffix(kind, "Slice") || strings.HasSuffix(kind, "Array")
 	if many, ok := value.([]any); ok {

@@ -1,7 +1,8 @@
 // Package connlimit limits the memory that a server spends on unauthenticated connections.
 //
-// When the limit is exceeded, it picks the address whose idle connections cost the most, and closes that address's longest-idle
-// connection. A flood of idle connections therefore cannot lock out new clients.
+// When the limit is exceeded, the package finds the client address whose idle connections use the most memory. Of these
+// connections, it closes the one that has been idle for the longest time. A flood of idle connections therefore cannot lock out
+// new clients.
 //
 // The package imports only the standard library, because the supervisor binary links it.
 package connlimit
@@ -16,9 +17,10 @@ import (
 
 // Limit is a memory budget shared by a set of connections. It is safe for concurrent use.
 type Limit struct {
-	// Total is the budget and Each is the fixed cost of a connection, both in bytes.
+	// Total is the memory budget for all connections. The field Each is the fixed cost of one connection. Both are in bytes.
 	Total, Each int
-	// Sent also charges the bytes that the peer sends. Set it if the server buffers input before authentication.
+	// Sent specifies whether the bytes that the peer sends are added to the connection's cost. Set it if the server buffers input
+	// before authentication.
 	Sent bool
 
 	mu      sync.Mutex
@@ -29,7 +31,7 @@ type Limit struct {
 // source tracks the idle connections from one address.
 type source struct {
 	cost int
-	// idle lists the connections that are paused or blocked in Read, longest wait first.
+	// idle lists the connections that are paused or blocked in Read. The connection that has waited longest comes first.
 	idle list.List
 }
 
@@ -43,7 +45,7 @@ type Conn struct {
 	// The following fields are guarded by limit.mu.
 	cost   int
 	idle   *list.Element // element of source.idle, or nil if the connection is active
-	cancel func()        // set during a pause
+	cancel func()        // the callback passed to Pause, or nil if the connection is not paused
 }
 
 // Listener wraps a listener so that all accepted connections count against l.
@@ -97,8 +99,8 @@ func (c *Conn) Release() {
 	c.releaseLocked()
 }
 
-// Pause marks the connection as idle until resume is called. Use it while the connection waits in a queue. If the limit closes
-// the connection during the pause, it calls cancel, which must not block or use the limit.
+// Pause marks the connection as idle until the returned function is called. Use it while the connection waits in a queue. If the
+// Limit closes the connection during the pause, it calls the callback cancel. The callback must not block or use the Limit.
 func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
@@ -174,7 +176,8 @@ func (c *Conn) releaseLocked() {
 	c.released.Store(true)
 }
 
-// chargeLocked adds to c's cost and returns the connections that the caller must close. If no idle connection is left, it evicts c.
+// chargeLocked adds the given number of bytes to c's cost, and evicts idle connections while the budget is exceeded. If no idle
+// connection is left, it evicts c itself. The caller must close the returned connections.
 func (c *Conn) chargeLocked(bytes int) (evicted []*Conn) {
 	l := c.limit
 	if c.released.Load() {

@@ -24,11 +24,11 @@ type fixture struct {
 	limit *Limit
 	peers map[string]net.Conn
 
-	mu     sync.Mutex // guards appends to closed; tests read it after synctest.Wait
+	mu     sync.Mutex // guards writes to the field closed, which tests read only after synctest.Wait
 	closed []string
 }
 
-// connect adds a connection that the server reads from until it fails.
+// connect adds a connection. The server reads from the connection until a read fails.
 func (c *fixture) connect(name, from string) *Conn {
 	ours, theirs := net.Pipe()
 	if c.peers == nil {
@@ -52,7 +52,7 @@ func (c *fixture) send(name string, bytes int) {
 	synctest.Wait()
 }
 
-// end closes all connections and expects that nothing is counted any more.
+// end closes all connections and checks that the Limit's usage is back to zero.
 func (c *fixture) end(t *testing.T) {
 	t.Helper()
 	for _, p := range c.peers {

@@ -67,10 +67,11 @@ type marker struct {
 	Name string `json:"name,omitempty"`
 }
 
-// Lock creates the directory if necessary, locks it and writes DIR/pid. name is the node name for an agent and empty otherwise.
+// Lock creates the directory if necessary, locks it and writes DIR/pid. An agent passes its node name as the last argument, and
+// other servers pass "".
 //
-// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, or belongs to a
-// different server or a newer muster. Errors are single lines suitable for users.
+// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, belongs to a
+// different server, or was written by a newer version of muster. Errors are single lines suitable for users.
 func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if dir == "" {
 		return nil, errors.New("no data directory: pass --data-dir DIR")
@@ -167,7 +168,7 @@ func (d *Dir) testWrite() error {
 	return f.Sync()
 }
 
-// CheckSpace returns an error that wraps ENOSPC if fewer than need bytes are free.
+// CheckSpace checks that at least the given number of bytes is free. Otherwise, it returns an error that wraps ENOSPC.
 func (d *Dir) CheckSpace(need int64) error {
 	free, err := d.Free()
 	if err != nil {
@@ -188,7 +189,7 @@ func (d *Dir) Free() (int64, error) {
 	return space.FreeBytes, nil
 }
 
-// Space is the capacity of a file system. A total of 0 means that the file system has no such limit.
+// Space is the capacity of a file system. If Bytes or Inodes is 0, the file system does not limit that resource.
 type Space struct {
 	// FreeBytes excludes the space that is reserved for root.
 	Bytes, FreeBytes   int64

@@ -17,8 +17,8 @@ import (
 type Location struct {
 	// Directory consists of the device, inode and creation time. It is unique within one boot of the machine.
 	Directory string
-	// Machine identifies the directory across reboots. It includes hardware IDs, because a cloned disk has the same inodes. It is
-	// empty if the hardware has no ID.
+	// Machine identifies the directory across reboots. It includes hardware IDs, because the inode alone would be the same on a
+	// cloned disk. It is empty if the hardware has no ID.
 	Machine string
 }
 
@@ -37,8 +37,9 @@ func LocationOf(dir string) (Location, error) {
 	return p, nil
 }
 
-// hardwareID combines the mainboard UUID, the permanent MAC addresses and the machine-id found below root. It returns "" if only the
-// machine-id is available, because virtual machines cloned from one image may share it.
+// hardwareID combines the mainboard UUID, the permanent MAC addresses and the machine-id. It reads them from files under the
+// given root directory. It returns "" if only the machine-id is available, because cloned virtual machines may have the same
+// machine-id.
 func hardwareID(root string) string {
 	read := func(path string) string {
 		b, _ := os.ReadFile(path) // an unreadable ID counts as missing
@@ -48,7 +49,7 @@ func hardwareID(root string) string {
 	if id := read(filepath.Join(root, "sys/class/dmi/id/product_uuid")); id != "" { // readable only by root
 		ids = append(ids, id)
 	}
-	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // fails for a bad pattern only
+	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // Glob fails only if the pattern is invalid
 	for _, card := range cards {
 		mac, err := net.ParseMAC(read(filepath.Join(filepath.Dir(card), "address")))
 		// Accept only permanent addresses (assign type 0). Locally administered addresses are not globally unique.

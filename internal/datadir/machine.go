@@ -25,8 +25,12 @@ type Machine struct {
 	known   []string
 }
 
-// Dirs returns m.Own and its sibling data directories, /var/lib/muster and the data directories in it, and the directories of
-// running servers. It keeps the results of earlier calls, so some of the paths may not exist.
+// Dirs returns these directories:
+//   - m.Own, and the other data directories with the same parent
+//   - /var/lib/muster, and the data directories in it
+//   - the data directories of running servers
+//
+// The result also includes all paths that earlier calls found, so some paths may not exist.
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

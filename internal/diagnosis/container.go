@@ -39,8 +39,8 @@ func (t *builder) history(name string) *spec.ContainerHistory {
 	return &spec.ContainerHistory{Container: name}
 }
 
-// terminations returns the termination records of a container, oldest first. Without records from the agent, it derives them from
-// the pod status.
+// terminations returns the termination records of a container, oldest first. If the agent supplied no records, they are derived
+// from the pod status.
 func (t *builder) terminations(name string) []spec.TerminationRecord {
 	if e := t.history(name); len(e.Terminations) > 0 {
 		return e.Terminations
@@ -52,7 +52,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
-		last = st.Restarts // the container is waiting, so the terminated instance is its latest
+		last = st.Restarts // the container is waiting, so no newer instance has started yet
 	}
 	if st.Last.Terminated != nil {
 		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
@@ -86,7 +86,8 @@ func (t *builder) isInit(sc *spec.Container) bool {
 	return !sc.Sidecar() && slices.ContainsFunc(t.Pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == sc.Name })
 }
 
-// explainProblem diagnoses the first unhealthy container, or else an unmet readiness gate. It reports whether it found a problem.
+// explainProblem diagnoses the first unhealthy container. If all containers are healthy, it looks for an unmet readiness gate. It
+// reports whether it found a problem.
 func (t *builder) explainProblem() bool {
 	for _, sc := range t.containers() {
 		st := t.Status.Container(sc.Name)
@@ -127,7 +128,8 @@ func (t *builder) explainProblem() bool {
 	return false
 }
 
-// routineWaitReasons are the waiting reasons that do not explain a failure. The previous termination explains it instead.
+// routineWaitReasons are the reasons of a waiting container that do not show why it failed. For these reasons, the diagnosis
+// describes the container's previous termination instead.
 var routineWaitReasons = []string{"CrashLoopBackOff", "ContainerCreating", "PodInitializing", "LeaseExpired"}
 
 func (t *builder) explainWaiting(sc *spec.Container, w *spec.Waiting) {
@@ -203,7 +205,8 @@ func (t *builder) probe(name string, kind spec.ProbeKind) *spec.ProbeState {
 	return nil
 }
 
-// resultsOf returns the recent probe attempts of a container. A kind of 0 matches all probes, and an empty instance all instances.
+// resultsOf returns the recent probe attempts of a container. If kind is 0, it includes all kinds of probe. If instance is empty,
+// it includes all instances of the container.
 func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	return slices.DeleteFunc(slices.Clone(t.history(sc.Name).Results), func(a spec.ProbeAttempt) bool {
 		return kind != 0 && a.ID.Kind != kind || instance != "" && a.Instance != "" && a.Instance != instance
@@ -220,7 +223,8 @@ func (t *builder) addAttempt(sc *spec.Container, a spec.ProbeAttempt) {
 	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: attemptText(sc.Probe(a.ID.Kind), &a), Attempt: &a})
 }
 
-// explainTermination makes termination e the conclusion, and adds steps for it and for earlier terminations.
+// explainTermination sets the summary of the diagnosis to describe the termination e. It adds timeline steps for e and for
+// earlier terminations.
 func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	kind, what := classify(e)
 	if e.Reason == "StartError" && e.Message != "" {
@@ -312,7 +316,8 @@ func (t *builder) terminationText(sc *spec.Container, e *spec.TerminationRecord)
 	return text
 }
 
-// addRestart adds the steps after the last termination of a container: the back-off, or the restart and its probe attempts.
+// addRestart adds the timeline steps that follow the last termination of a container. If the container is still waiting, it adds
+// the back-off. Otherwise, it adds the restart and the relevant probe attempts.
 func (t *builder) addRestart(sc *spec.Container) {
 	st, e := t.Status.Container(sc.Name), t.history(sc.Name)
 	ends := t.terminations(sc.Name)
@@ -346,7 +351,8 @@ func (t *builder) addRestart(sc *spec.Container) {
 	}
 }
 
-// classify returns the kind of a termination and a phrase that follows "container NAME".
+// classify returns the kind of a termination and a description, such as "ran out of memory". The description completes a sentence
+// that starts with "container NAME".
 func classify(e *spec.TerminationRecord) (Kind, string) {
 	switch {
 	case e.Probe == spec.Liveness:

@@ -19,7 +19,7 @@ const MaxSteps = 64
 type Input struct {
 	Now time.Time
 	Pod *spec.Pod
-	// Node is the node that the pod is bound to, empty for none.
+	// Node is the node that the pod is bound to. It is empty if the pod is not bound.
 	Node string
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
@@ -31,9 +31,9 @@ type Input struct {
 	Moves []spec.Failover
 	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Histories has the recent past of each container. It includes termination records only if it comes from the agent.
+	// Histories contains the recent history of each container. It includes termination records only if FromAgent is true.
 	Histories []spec.ContainerHistory
-	// FromAgent is true if the agent supplied Histories. Otherwise AgentError is the reason why it did not.
+	// FromAgent is true if the agent supplied Histories. If FromAgent is false, AgentError explains why the agent could not be queried.
 	FromAgent  bool
 	AgentError string
 	// Container, if set, limits the diagnosis to one container.
@@ -105,11 +105,11 @@ type Step struct {
 	Attempt    *spec.ProbeAttempt
 	Terminated *spec.Terminated
 	Phase      string
-	// Duration is the length of a Phase or Backoff, or the grace period of a Kill.
+	// Duration is the elapsed time for a step of kind Phase, the waiting time for kind Backoff, and the grace period for kind Kill.
 	Duration time.Duration
 }
 
-// Diagnose returns the diagnosis of a pod. It needs only Input.Now and Input.Pod, and works with any other data that is present.
+// Diagnose returns the diagnosis of a pod. Input.Now and Input.Pod are required, and all other fields are optional.
 func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
@@ -202,7 +202,8 @@ func (t *builder) explainFinished() {
 	}
 }
 
-// explainDeferredRestart diagnoses a liveness failure whose restart the restart limiter defers. It reports whether that is the case.
+// explainDeferredRestart reports whether the restart limiter is deferring a restart after a liveness failure. If so, it fills in
+// the diagnosis.
 func (t *builder) explainDeferredRestart() bool {
 	c := t.Status.Condition(spec.ConditionRestartHeld)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
@@ -219,7 +220,8 @@ func (t *builder) explainDeferredRestart() bool {
 	return true
 }
 
-// explainHealthy diagnoses a healthy pod by its last move or restart, if it has had one.
+// explainHealthy fills in the diagnosis of a healthy pod. If the pod has moved or restarted, the diagnosis describes the latest
+// such event.
 func (t *builder) explainHealthy() {
 	m := t.lastMove()
 	c, e := t.lastTermination()

@@ -17,7 +17,7 @@ func RemoveAll(dir string) error {
 	if err := os.RemoveAll(dir); !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	// The second RemoveAll reports any error that matters.
+	// Ignore errors here. If a directory stays inaccessible, the second RemoveAll reports the error.
 	_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			_ = os.Chmod(path, 0o700)
@@ -30,8 +30,8 @@ func RemoveAll(dir string) error {
 // maxDepth limits the directory depth for disk usage, because each level needs an open file descriptor.
 const maxDepth = 256
 
-// DiskUsage returns the bytes that the files below root use on disk. It stops counting once the total exceeds limit, and skips
-// files that are more than 256 directories deep.
+// DiskUsage returns the disk space, in bytes, used by the files in the given directory tree. It stops counting once the total
+// exceeds the limit, and skips files that are more than 256 directories deep.
 func DiskUsage(ctx context.Context, root *os.Root, limit int64) (int64, error) {
 	u := diskCounter{ctx: ctx, limit: limit, linked: map[inode]bool{}}
 	if err := u.directory(root, 0); err != nil && !errors.Is(err, errOverLimit) {

@@ -1,5 +1,5 @@
-// Package display formats fields of API messages for users. The table columns in internal/kind and the output of
-// commands such as "muster describe" share it, so that they use the same words.
+// Package display formats fields of API messages for users. Both the table columns in internal/kind and commands such as "muster
+// describe" use this package, so that their wording is consistent.
 package display
 
 import (

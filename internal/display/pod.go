@@ -71,7 +71,8 @@ func initStatus(p *musterv1.Pod) string {
 	return ""
 }
 
-// PodStatus returns the reason why a pod is not running, or else its phase, like the STATUS column of kubectl.
+// PodStatus returns the text of the STATUS column, like kubectl. This is the reason why the pod is not running. If there is no
+// such reason, it is the pod's phase.
 func PodStatus(p *musterv1.Pod) string {
 	word := PodPhase(p.GetStatus().GetPhase())
 	for _, c := range slices.Backward(p.GetStatus().GetContainers()) {
@@ -97,7 +98,7 @@ func PodStatus(p *musterv1.Pod) string {
 		word = "Pending" // containers are only created after the pod has a node
 	}
 	for _, c := range p.GetStatus().GetConditions() {
-		// A new pod also has this reason until the scheduler has processed it.
+		// A new pod also has the reason Unschedulable until the scheduler has processed it, so ignore the reason for the first 2 s.
 		if c.GetReason() == "Unschedulable" && word == "Pending" && time.Since(p.GetMeta().GetCreateTime().AsTime()) > 2*time.Second {
 			word = "Pending,Unschedulable"
 		}

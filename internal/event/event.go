@@ -30,7 +30,8 @@ import (
 const (
 	// WriteEvery is the minimum interval between two writes of the same Event.
 	WriteEvery = time.Minute
-	// SimilarMax is the number of similar events within SimilarWindow that are kept separate. Further ones are combined.
+	// SimilarMax is the maximum number of similar events that are recorded separately within SimilarWindow. Any further similar
+	// events are combined into one Event.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
 	// Burst and Refill define the token bucket that limits new Events per object.
@@ -84,7 +85,7 @@ type seen struct {
 	last    time.Time
 }
 
-// New returns a Recorder. source is "agent" or "coordinator", and node is empty for the coordinator.
+// New returns a Recorder. The argument source is "agent" or "coordinator". The node name is empty for the coordinator.
 func New(source, node string) *Recorder {
 	return &Recorder{
 		source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{},
@@ -92,7 +93,7 @@ func New(source, node string) *Recorder {
 	}
 }
 
-// Record records an occurrence at the current time. kind is Normal or Warning. It never blocks.
+// Record records an occurrence of an event at the current time. The argument kind is "Normal" or "Warning". Record never blocks.
 func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	now := time.Now()
 	message = strings.ToValidUTF8(message[:min(len(message), MaxMessage)], "\uFFFD")
@@ -157,7 +158,8 @@ func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	}
 }
 
-// take returns up to n due events. If none is due, next is the earliest due time, or zero if nothing is pending.
+// take returns up to n events that are due. If no event is due, it returns the time at which the next event will be due. That
+// time is zero if no event is pending.
 func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	now := time.Now()
 	r.mu.Lock()
@@ -201,7 +203,7 @@ func (r *Recorder) newEvent(k key, now time.Time) spec.Event {
 	}
 }
 
-// evictLocked removes the least recently seen eighth of the events if the cache is full.
+// evictLocked removes one eighth of the events if the cache is full. It chooses the events that occurred least recently.
 func (r *Recorder) evictLocked() {
 	if len(r.events) < MaxEvents {
 		return
@@ -225,7 +227,8 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// Sample a few objects and evict the one with the most tokens. Resetting its bucket weakens the rate limit the least.
+		// Sample a few objects and evict the one with the most tokens. An evicted object later starts with a full bucket, so this
+		// choice gives away the fewest extra tokens.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
@@ -257,7 +260,8 @@ func (o *object) take(now time.Time) bool {
 	return true
 }
 
-// shouldCombine records a message and reports whether it exceeds the limit of SimilarMax distinct messages in its group.
+// shouldCombine reports whether an event must be combined with similar events. This is the case if its group (the event type and
+// reason) already has SimilarMax other recent messages. Otherwise, the message is recorded in the group.
 func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })

@@ -26,21 +26,23 @@ const (
 	// DefaultTTL is the default lease duration. It counts from the moment that the agent sent the renewal.
 	DefaultTTL     = 10 * time.Second
 	MinTTL, MaxTTL = 3 * time.Second, 10 * time.Minute
-	// KillLead is how long before its deadline a pod gets SIGKILL. It allows for the time that the kill takes.
+	// KillLead is the time between sending SIGKILL to a pod and the pod's deadline. The signal is sent early because killing the
+	// processes takes time.
 	KillLead = 500 * time.Millisecond
 	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods
 	// survive its restart.
 	ShutdownTTL = 2 * time.Minute
-	// If a node cancels two seals within QuarantineWindow by opening new sessions, the third seal quarantines it. Its sessions
-	// are then refused until QuarantineGrace after the lease has expired, which gives the leader time to move its pods.
+	// A node cancels the seal of its lease by opening a new session. If it does this twice within QuarantineWindow, the third
+	// seal puts the node in quarantine. New sessions are then refused until the lease has been expired for QuarantineGrace. This
+	// gives the leader time to move the node's pods.
 	QuarantineWindow, QuarantineGrace = 2 * time.Minute, 5 * time.Second
 	// MinRebootTime is the minimum time between a node's last renewal and its first session after a reboot. If the gap is
 	// shorter, the old agent may still be alive and the new session may come from a clone of the machine.
 	MinRebootTime = 3 * time.Second
 )
 
-// Margin returns the extra time to wait before a lease counts as expired. It covers clock rates that differ by up to 10%, and
-// hypervisor pauses of up to a third of the margin.
+// Margin returns the extra time to wait before a lease counts as expired. The margin is enough for clock rates that differ by up
+// to 10%. It also allows a hypervisor to pause the node for up to one third of the margin.
 func Margin(ttl time.Duration) time.Duration { return max(time.Second, ttl/5) }
 
 // RenewInterval returns how often an agent renews a lease with the given TTL.
@@ -69,12 +71,13 @@ type Incarnation struct {
 	// Instance is the ID generated when the data directory was created. A copy of the directory may have the same ID.
 	Instance string
 	Boot     string
-	// Directory identifies the data directory within one boot. Machine identifies the directory and its machine across boots. A
-	// copy of the directory has different values. Both are empty if unknown.
+	// Directory identifies the data directory within one boot. Machine identifies the directory and its machine across boots.
+	// Both fields have different values for a copy of the directory. They are empty if unknown.
 	Directory, Machine string
 }
 
-// Same reports whether l and m are the same incarnation. If so, an agent running as m knows all pods that were started under l.
+// Same reports whether l and m are the same incarnation. If so, the agent with incarnation m knows about all pods that the agent
+// with incarnation l started.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
@@ -88,7 +91,8 @@ func (l Incarnation) DifferentDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether m is another boot of l's machine, which proves that all processes of l are gone.
+// EndedBy reports whether the incarnation m is on the same machine as l, but has a different boot ID. The machine has then
+// rebooted, so all processes of l are gone.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
@@ -101,11 +105,12 @@ type Record struct {
 	// Session and Incarnation identify the agent's session.
 	Session int64
 	Incarnation
-	// TTL is an upper bound for the lease duration that any acknowledgement in this session has granted.
+	// TTL is the maximum lease duration. No acknowledgement in this session has granted a longer lease.
 	TTL time.Duration
-	// Remaining is how long a reader must wait after first seeing the sealed record before the lease counts as expired.
+	// Remaining is the time until a sealed lease expires. Each reader counts this time from the moment when it first sees the
+	// sealed record.
 	Remaining time.Duration
-	// Quarantined means that new sessions are refused until QuarantineGrace after the lease has expired.
+	// Quarantined means that new sessions are refused until the lease has been expired for QuarantineGrace.
 	Quarantined bool
 }
 

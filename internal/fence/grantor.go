@@ -10,8 +10,8 @@ type Hello struct {
 
 // Grantor is the coordinator's side of one node's lease.
 //
-// Methods that return a Record only propose it. The caller writes it with a compare-and-swap on the revision from
-// [Grantor.Record], and reports success with Opened or Written.
+// Methods that return a new Record do not store it. The caller writes the record with a compare-and-swap on the revision from
+// [Grantor.Record]. If the write succeeds, the caller calls Opened or Written.
 type Grantor struct {
 	self  string
 	ttl   time.Duration
@@ -23,12 +23,12 @@ type Grantor struct {
 	missing bool
 	// open is set while the grantor acknowledges renewals for the session in rec.
 	open bool
-	// received is when the last Hello or renewal of rec's session arrived.
+	// received is the arrival time of the last Hello or renewal of the session in rec.
 	received time.Duration
-	// seen is when this process first observed rec.
+	// seen is the time at which this process first observed rec.
 	seen time.Duration
-	// extended is set once the shutdown extension is stored. Renewals are then acknowledged with the record's TTL, and the first
-	// such acknowledgement sets extensionAcked.
+	// extended is set once the longer TTL for a graceful shutdown is stored. From then on, renewals are acknowledged with that
+	// TTL. The field extensionAcked is set by the first such acknowledgement.
 	extended, extensionAcked bool
 	ttlBeforeExtension       time.Duration
 	grantorFaults
@@ -39,9 +39,9 @@ type grantorFaults struct {
 	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
 
-// NewGrantor returns the grantor for the lease rec, which is stored at revision. rec is zero if the node has no lease. self
-// identifies this coordinator process and start is its start time. No earlier coordinator may have acknowledged a renewal after
-// start.
+// NewGrantor returns the grantor for the lease rec, which is stored at the given revision. Pass a zero Record if the node has no
+// lease. The argument self identifies this coordinator process, and the argument start is the start time of the process. All
+// earlier coordinators must have stopped acknowledging renewals by that time.
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
@@ -55,11 +55,12 @@ func (g *Grantor) Record() (Record, int64) {
 	return g.rec, g.revision
 }
 
-// Missing notes that the lease was deleted from the store, for example by an operator. The last observed record still determines
-// when the lease expires.
+// Missing records that the lease was deleted from the store, for example by an operator. The expiry time is still computed from
+// the last observed record.
 func (g *Grantor) Missing() { g.missing = true }
 
-// Received returns when the last Hello or renewal arrived. ok is false if this process has received neither.
+// Received returns the time at which the last Hello or renewal arrived. The result ok is false if this process has not received
+// any of these messages.
 func (g *Grantor) Received() (at time.Duration, ok bool) { return g.received, g.received != 0 }
 
 func (g *Grantor) margin() time.Duration {
@@ -110,13 +111,13 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	return next, nil
 }
 
-// rebooted reports whether next proves that the node has rebooted since the record's session.
+// rebooted reports whether the given incarnation proves that the node has rebooted since the session in g.rec was opened.
 func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
 	return g.rec.EndedBy(next) && now-max(g.start, g.received) >= MinRebootTime
 }
 
-// Opened must be called after the record from Admit has been written at revision. received is when the Hello arrived. If a newer
-// record has already been observed, Opened returns false and the session stays closed.
+// Opened must be called after the record from Admit has been written at the given revision. The first argument is the time at
+// which the Hello arrived. If a newer record has already been observed, Opened returns false and the session stays closed.
 func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
 	if revision < g.revision {
 		return false
@@ -126,14 +127,14 @@ func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) boo
 	return true
 }
 
-// Revision returns the record's revision, and whether the lease is open for session. The revision changes when the TTL is
-// extended or lowered.
+// Revision returns the record's revision, and reports whether the lease is open for the given session. The revision changes when
+// the TTL is extended or lowered.
 func (g *Grantor) Revision(session int64) (int64, bool) {
 	return g.revision, g.open && session == g.rec.Session
 }
 
-// Observe applies a record read from the store, unless its revision is outdated. Acknowledgements stop if the record is not open,
-// or names another grantor or session.
+// Observe applies a record that was read from the store. It ignores a record with an outdated revision. The grantor stops
+// acknowledging renewals if the record's state is not Open, or if the record belongs to another grantor or session.
 func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= g.revision {
 		g.missing = false
@@ -162,8 +163,8 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 	return min(g.ttl, g.rec.TTL), nil
 }
 
-// LowerTTL returns a record that restores the configured TTL. longest is the time left until the node's latest pod deadline, as
-// reported by the agent. LowerTTL returns false if the TTL was not raised, or if the longer TTL is still needed.
+// LowerTTL returns a record that restores the configured TTL. The argument is the time left until the node's latest pod deadline,
+// as reported by the agent. LowerTTL returns false if the TTL was not raised, or if the longer TTL is still needed.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
@@ -173,8 +174,9 @@ func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	return next, true
 }
 
-// Seal confirms an observed Sealing record. It stops acknowledging renewals, and returns a Sealed record with the time left until
-// all deadlines have passed. It returns false if the state is not Sealing.
+// Seal completes the sealing that the leader has started. It stops acknowledging renewals and returns a record in the state
+// Sealed. The record contains the time left until all pod deadlines have passed. Seal returns false if the current state is not
+// Sealing.
 func (g *Grantor) Seal(now time.Duration) (Record, bool) {
 	if g.rec.State != Sealing {
 		return Record{}, false
@@ -201,8 +203,8 @@ func (g *Grantor) Extend() (Record, bool) {
 // ExtensionAcked reports whether a renewal has been acknowledged with the shutdown extension.
 func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 
-// CancelExtension closes the session and returns a record with the TTL from before Extend. It returns false and does nothing if
-// there is no extension, or if a renewal was already acknowledged with it.
+// CancelExtension undoes Extend. It closes the session and returns a record with the previous TTL. It returns false and does
+// nothing if the TTL is not extended, or if a renewal was already acknowledged with the extended TTL.
 func (g *Grantor) CancelExtension() (Record, bool) {
 	if !g.extended || g.extensionAcked && !g.cancelAckedExtension {
 		return Record{}, false
@@ -213,7 +215,7 @@ func (g *Grantor) CancelExtension() (Record, bool) {
 	return next, true
 }
 
-// Written must be called after the record from LowerTTL, Extend or Seal has been written at revision.
+// Written must be called after the record from LowerTTL, Extend or Seal has been written at the given revision.
 func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision < g.revision {
 		return

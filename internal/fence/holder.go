@@ -14,9 +14,9 @@ type Binding struct {
 // A pod that was killed at its deadline may restart only in a newer session. The caller must enforce this rule.
 type Holder struct {
 	session int64
-	// sent maps the number of each unacknowledged renewal to its send time.
+	// sent maps the number of each unacknowledged renewal to the time at which the renewal was sent.
 	sent map[uint64]time.Duration
-	// synced is set once this session's full sync has arrived.
+	// synced is set once this session's full sync, the complete list of assignments, has arrived.
 	synced   bool
 	bindings map[Binding]*deadline
 
@@ -63,8 +63,8 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	h.sent[n] = now
 }
 
-// Acked handles the acknowledgement of renewal n. It sets the deadline of every binding assigned in this session to the renewal's
-// send time plus ttl, and returns the bindings whose deadline changed.
+// Acked handles the acknowledgement of renewal n. It updates the deadline of every binding assigned in this session. The new
+// deadline is the time at which the renewal was sent, plus ttl. Acked returns the bindings whose deadline changed.
 func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Binding {
 	at, ok := h.sent[n]
 	if session != h.session || !ok {
@@ -94,7 +94,8 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 	return moved
 }
 
-// Assign marks fenced bindings as assigned in this session. full is true for the session's full sync.
+// Assign marks fenced bindings as assigned in this session. The argument full is true if the bindings come from the session's
+// full sync, which lists all assignments.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session && !h.anySession {
 		return

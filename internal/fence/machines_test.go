@@ -114,7 +114,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		name    string
 		stored  Incarnation
 		next    Incarnation
-		renewed time.Duration // age of the last renewal; 0 if none arrived in the coordinator's 3 s of uptime
+		renewed time.Duration // age of the last renewal, or 0 if this coordinator (started 3 s ago) has received no renewal
 		want    error
 	}{
 		{"the same incarnation", here, here, time.Second, nil},
@@ -312,7 +312,7 @@ func TestSealerWaitsFromFirstObservation(t *testing.T) {
 	}
 }
 
-// A node that reopens its session after every seal but never renews must not keep its pods forever.
+// The node opens a new session after every seal, but never renews its lease. Its pods must still move eventually.
 func TestThirdSealQuarantinesNode(t *testing.T) {
 	o := opened(t)
 	var s Sealer

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// pageSlot is one slot of the simulated fence page.
+// pageSlot is one pod's entry in the simulated fence page, the memory that the agent shares with the supervisors.
 type pageSlot struct {
 	epoch           int64
 	deadline, armed time.Duration
@@ -17,7 +17,7 @@ type pageSlot struct {
 type modelNode struct {
 	*machine
 	id          int         // index of the node's lease
-	incarnation Incarnation // Boot is not set
+	incarnation Incarnation // the field Boot is left empty; the method hello fills it in
 	boot        int
 	session     int64          // survives reboots
 	stopped     map[int64]bool // stopped epochs; survives reboots

@@ -41,7 +41,7 @@ type run struct {
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
-	early    bool // see bugEarlyExtension
+	early    bool // acknowledge the shutdown extension before it is stored; see bugEarlyExtension
 	held     [modelNodes]bool
 }
 
@@ -152,7 +152,8 @@ func (r *run) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	})
 }
 
-// push sends the full sync once the view has reached the revision that opened the session. After that it sends changes.
+// push sends assignments to node i. It sends nothing until r.view has reached the revision that opened the session. The first
+// message is the full sync, and later messages are changes.
 func (r *run) push(i int) {
 	c := r.conns[i]
 	if c == nil || r.view.rev < c.opened {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// histories returns the number of seeds to simulate. MUSTER_MODEL_HISTORIES overrides the default n.
+// histories returns the number of simulations to run. The default is n, and MUSTER_MODEL_HISTORIES overrides it.
 func histories(t *testing.T, n int) uint64 {
 	if s := os.Getenv("MUSTER_MODEL_HISTORIES"); s != "" {
 		v, err := strconv.Atoi(s)
@@ -42,7 +42,7 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
-// knownSeeds lists seeds that expose the rarest bugs. If a seed stops working, the test falls back to searching.
+// knownSeeds lists random seeds that expose the rarest bugs. If a seed no longer exposes its bug, the test searches for another seed.
 var knownSeeds = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyExtension: 2973}
 
 func TestEverySeededBugIsCaught(t *testing.T) {

@@ -158,7 +158,7 @@ type world struct {
 	coord  *machine
 	run    *run
 	runs   int
-	nodes  []*modelNode // one node per lease, and possibly a clone
+	nodes  []*modelNode // one node per lease, and possibly one extra node added by copyNode
 	failed string
 	trace  []string
 	keep   bool
@@ -203,7 +203,7 @@ func (w *world) step(p *process, d time.Duration, do func()) {
 	w.at(w.now+d, try)
 }
 
-// hang returns a random duration for suspending a process, up to three TTLs or sometimes up to ShutdownTTL.
+// hang returns a random duration for which to suspend a process. The maximum is usually three times the TTL, and sometimes ShutdownTTL.
 func (w *world) hang() time.Duration {
 	limit := 3 * w.ttl
 	if w.f.shutdown > 0 && w.rng.IntN(2) == 0 {
@@ -220,10 +220,11 @@ func (w *world) latency() time.Duration {
 	return w.between(200*time.Microsecond, 5*ms)
 }
 
-// commit simulates a transaction. It runs apply if cond is true, and calls done in process p.
+// commit simulates a transaction. If the callback cond returns true, the callback apply changes the store. Process p then
+// receives the result through the callback done.
 func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
 	write := func() (int64, error) {
-		if p.dead { // the store is in the coordinator's process
+		if p.dead { // the store runs inside the coordinator's process, and dies with it
 			return 0, errUnknown
 		}
 		if !cond(&w.db) {
@@ -305,7 +306,7 @@ func (w *world) running() bool {
 	return false
 }
 
-// play runs one simulation with the given seed. verdict describes the violated property, or is empty on success.
+// play runs one simulation with the given seed. The first result describes the property that was violated. It is empty on success.
 func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps int) {
 	w := newWorld(seed, b, keep)
 	for len(w.q) > 0 && w.failed == "" {
@@ -388,7 +389,7 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// suspend freezes the machine for d. If counted is false, its clock stops too.
+// suspend freezes the machine for the duration d. If the argument counted is false, the machine's clock stops too.
 func (m *machine) suspend(d time.Duration, counted bool) {
 	if m.pausedUntil > m.w.now {
 		return

@@ -7,19 +7,19 @@ import "time"
 type Sealer struct {
 	rec      Record
 	revision int64
-	// seen is when the sealed record was first seen.
+	// seen is the time at which the sealed record was first observed.
 	seen time.Duration
 	// reopened lists the times at which a new session cancelled a seal, oldest first.
 	reopened []time.Duration
 
-	// avoidUntil is when placement stops avoiding the node after a quarantine. It is kept here because a new session clears
-	// Record.Quarantined.
+	// avoidUntil is the time until which the scheduler avoids the node after a quarantine. Record.Quarantined can't be used for
+	// this, because a new session clears it.
 	avoidUntil time.Duration
 	// inheritWait is a bug that tests inject.
 	inheritWait bool
 }
 
-// Observe applies a record read from the store, unless its revision is outdated.
+// Observe applies a record that was read from the store. It ignores a record with an outdated revision.
 func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	if revision <= s.revision {
 		return
@@ -38,11 +38,12 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	s.rec, s.revision = rec, revision
 }
 
-// Missing notes that the lease was deleted from the store, for example by an operator. Seal then recreates it from the last
-// observed record.
+// Missing records that the lease was deleted from the store, for example by an operator. The next call of Seal recreates the
+// lease from the last observed record.
 func (s *Sealer) Missing() { s.revision = 0 }
 
-// Seal returns a record in the state Sealing, and the revision to use in its compare-and-swap. ok is false if the lease is not open.
+// Seal returns a record in the state Sealing. The caller must write it with a compare-and-swap on the returned revision. The
+// result ok is false if the lease is not open.
 func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	if s.rec.State != Open {
 		return Record{}, 0, false

@@ -3,7 +3,7 @@ package fence
 import "time"
 
 const (
-	// MinTimeToStart is the minimum time that must remain before the deadline for a container to start.
+	// MinTimeToStart restricts container starts. A container may start only if at least this much time remains before the pod's deadline.
 	MinTimeToStart = time.Second
 	// MaxTermLead caps the grace period between SIGTERM and SIGKILL when the lease expires.
 	MaxTermLead = 500 * time.Millisecond
@@ -33,7 +33,7 @@ type Step struct {
 	Action Action
 	// At is the deadline for Publish and Arm.
 	At time.Duration
-	// Until is when to call Next again after Wait.
+	// Until is the time at which to call Next again. It is set for the action Wait.
 	Until time.Duration
 }
 
@@ -50,7 +50,8 @@ type Step struct {
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// pending is the deadline to arm next, armed is the timer's current deadline, and published is the last value written to the page.
+	// pending is the deadline that the kill timer will be set to next. The field armed is the timer's current deadline. The field
+	// published is the last value written to the fence page.
 	pending, armed, published time.Duration
 
 	supervisorFaults
@@ -74,7 +75,8 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next returns the next step. page is the current deadline in the fence page, or 0 if the slot belongs to another epoch.
+// Next returns the next step. The argument page is the pod's current deadline, as read from the fence page. It is 0 if the pod's
+// slot in the page now belongs to another epoch.
 func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -107,7 +109,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. Both the armed deadline and the page's deadline must be at least MinTimeToStart away.
+// MayStart reports whether a container may start. At least MinTimeToStart must remain before both the deadline of the kill timer
+// and the deadline in the fence page.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
 	if s.stage == ended || page-now < MinTimeToStart {
 		return false

@@ -15,12 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cgroupPrefix starts the name of a host's cgroup. The PID of the creating process follows it.
+// cgroupPrefix is the name prefix of a host's cgroup. It is followed by the PID of the process that created the host.
 const cgroupPrefix = "muster-host-"
 
 // hierarchy is a mounted cgroup hierarchy.
 type hierarchy struct {
-	// mount is the mount point. own is the directory of this process's cgroup, or empty if that is outside the mount.
+	// mount is the mount point. The field own is the directory of this process's cgroup. It is empty if that cgroup is not
+	// visible under the mount point.
 	mount, own string
 	// options lists the controllers of a v1 hierarchy. It is empty for v2.
 	options string
@@ -70,7 +71,7 @@ func (h hierarchy) matches(kind, options string) bool {
 	return kind == "cgroup" && !slices.ContainsFunc(strings.Split(h.options, ","), func(o string) bool { return !slices.Contains(has, o) })
 }
 
-// cgroups has a host's cgroup in each hierarchy.
+// cgroups lists the cgroups of a host, one per hierarchy.
 type cgroups []hostCgroup
 
 type hostCgroup struct {
@@ -93,7 +94,7 @@ func createCgroups(name string) (all cgroups, err error) {
 			return nil, errors.Join(err, all.remove())
 		}
 		all = append(all, g)
-		for _, file := range []string{"cpuset.cpus", "cpuset.mems"} { // a v1 cpuset rejects processes until both are set
+		for _, file := range []string{"cpuset.cpus", "cpuset.mems"} { // a v1 cpuset rejects processes until both files are written
 			b, err := os.ReadFile(filepath.Join(h.own, file))
 			if err != nil || h.options == "" {
 				continue
@@ -106,8 +107,8 @@ func createCgroups(name string) (all cgroups, err error) {
 	return all, nil
 }
 
-// join configures cmd to start in the cgroups, in a new cgroup namespace. The caller must start cmd on the current thread and
-// then call release. The thread must not be reused.
+// join configures cmd to start in these cgroups, with a new cgroup namespace. The caller must start cmd on the current thread and
+// then call the returned function. The thread must not be reused.
 func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}

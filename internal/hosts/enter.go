@@ -55,8 +55,8 @@ func (n *Net) Run(name string, argv ...string) (string, error) {
 	return out.String(), err
 }
 
-// Do calls f on a thread in the host's network namespace. Sockets that f creates stay in that namespace. Goroutines that f starts
-// run outside it.
+// Do calls the function f on a thread in the host's network namespace. Sockets created by f stay in that namespace. If f starts
+// goroutines, they run outside the namespace.
 func (n *Net) Do(name string, f func() error) error {
 	return onThread(func() error {
 		if err := n.enter(name, unix.CLONE_NEWNET); err != nil {
@@ -66,7 +66,8 @@ func (n *Net) Do(name string, f func() error) error {
 	})
 }
 
-// onThread calls f on a thread that exits afterwards, so that other goroutines never run in the namespaces that f enters.
+// onThread calls the function f on a thread that exits afterwards. This allows f to enter other namespaces without affecting
+// other goroutines.
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
@@ -75,7 +76,7 @@ func onThread(f func() error) error {
 			done <- f()
 			return
 		}
-		// The main thread would not exit. Keep it locked, so that the recursive call gets another thread.
+		// This is the main thread, which Go never terminates. Keep it locked, so that the recursive call gets another thread.
 		err := onThread(f)
 		runtime.UnlockOSThread()
 		done <- err
@@ -158,8 +159,8 @@ func (h *host) has(pid int) bool {
 	}
 }
 
-// Signal sends s to the host's processes whose command line satisfies match, and returns their number. A nil match selects all
-// processes. The init process is never signaled.
+// Signal sends the signal s to processes of a host, and returns how many it signaled. The callback match selects processes by
+// their command line. If the callback is nil, all processes are selected. The init process is never signaled.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) (sent int, err error) {
 	processes, err := n.Processes(name)
 	if err != nil {
@@ -181,8 +182,8 @@ func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool)
 	return sent, nil
 }
 
-// signal sends s to a process and reports whether the process still existed. It uses a pidfd, so PID reuse can't redirect the
-// signal outside the host.
+// signal sends s to a process and reports whether the process still existed. It uses a pidfd, so the signal can't reach a process
+// outside the host even if the PID has been reused.
 func (h *host) signal(pid int, s unix.Signal) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err == nil {

@@ -41,9 +41,9 @@ const exitTimeout = 10 * time.Second
 type Net struct {
 	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
-	// number distinguishes the Nets of this process in cgroup names.
+	// number is unique among the Nets that this process has created. It is part of the cgroup names.
 	number int64
-	// bridgeNS is the bridge's network namespace, and links is a netlink handle in it.
+	// bridgeNS is the bridge's network namespace. The field links is a netlink connection in that namespace.
 	bridgeNS netns.NsHandle
 	links    *netlink.Handle
 	bridge   int
@@ -59,17 +59,19 @@ type host struct {
 	// addr and mac are the addresses of eth0. SetAddress changes only addr.
 	addr netip.Prefix
 	mac  net.HardwareAddr
-	// port names the bridge's end of the host's veth pair. The other end is eth0.
+	// port is the name of the bridge's end of the host's veth pair. The other end is eth0.
 	port string
 	// cut and drop are the faults set by Cut and Drop.
 	cut  bool
 	drop float64
 
-	// The remaining fields are valid for one boot. init is nil while the host is powered off, and exits when stdin is closed.
+	// The remaining fields are set again at each boot. The field init is the host's init process, or nil while the host is
+	// powered off. The process exits when its stdin is closed.
 	init  *exec.Cmd
 	stdin io.Closer
 	ended chan struct{}
-	// pidfd refers to init. net is its network namespace, and pidNS is the inode of its PID namespace.
+	// pidfd refers to the init process. The field net is the network namespace of that process, and pidNS is the inode of its PID
+	// namespace.
 	pidfd int
 	net   netns.NsHandle
 	pidNS uint64
@@ -82,7 +84,7 @@ var nets atomic.Int64
 
 var errNotRoot = errors.New("simulated hosts require root")
 
-// CheckSupport returns nil if this process can create hosts, and otherwise the reason.
+// CheckSupport returns an error if this process can't create hosts.
 func CheckSupport() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
@@ -95,8 +97,9 @@ func CheckSupport() error {
 }
 
 // New creates a bridge and the named hosts, which get the addresses 10.80.0.1, 10.80.0.2 and so on. Hosts are powered off until
-// Boot is called. initArgv is a command that calls Init with the host name, which is appended as an argument. The caller must
-// call Close.
+// Boot is called. The caller must call Close.
+//
+// initArgv is the command of each host's init process. The command receives the host name as an extra argument, and must pass it to Init.
 func New(initArgv []string, names ...string) (*Net, error) {
 	if len(names) > MaxHosts {
 		return nil, fmt.Errorf("%d hosts: at most %d", len(names), MaxHosts)
@@ -189,7 +192,7 @@ func (h *host) start(initArgv []string) error {
 	output, err := io.ReadAll(io.LimitReader(ready, 4096))
 	ready.Close()
 	h.init, h.stdin, h.ended = cmd, life, make(chan struct{})
-	go func() { // stop waits for this goroutine
+	go func() { // host.stop waits for this goroutine
 		_ = cmd.Wait() // the exit status is irrelevant
 		close(h.ended)
 	}()

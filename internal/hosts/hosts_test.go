@@ -222,7 +222,7 @@ func TestCutOneWayBlocksOnlyOneDirection(t *testing.T) {
 	}
 }
 
-// datagrams sends count UDP packets from one host to another and returns how many arrive.
+// datagrams sends the given number of UDP packets from one host to another and returns how many arrive.
 func (n *network) datagrams(from, to string, count int) int {
 	n.t.Helper()
 	var in, out net.PacketConn

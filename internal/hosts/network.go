@@ -107,7 +107,8 @@ func (n *Net) SetAddress(name, to string) error {
 	})
 }
 
-// updateNeighbour replaces the ARP entry that h has for the previous address of another host.
+// updateNeighbour updates the ARP table of h after another host has changed its address. The last argument is that host's
+// previous address.
 func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	return h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
 		old := neighbour(eth0, other)
@@ -116,8 +117,8 @@ func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	})
 }
 
-// neighbour returns a permanent ARP entry for another host. Dynamic entries are limited to about 1,000 across all namespaces,
-// which is only enough for about 30 hosts.
+// neighbour returns a permanent ARP entry for another host. The kernel allows only about 1,000 dynamic entries across all
+// namespaces. Each host needs an entry for every other host, so dynamic entries would support only about 30 hosts.
 func neighbour(eth0 netlink.Link, other *host) *netlink.Neigh {
 	return &netlink.Neigh{
 		LinkIndex: eth0.Attrs().Index, Family: unix.AF_INET, State: unix.NUD_PERMANENT, IP: other.addr.Addr().AsSlice(), HardwareAddr: other.mac,
@@ -168,7 +169,7 @@ func (n *Net) Heal(name string) error {
 // syncPort sets the host's bridge port up or down, according to h.cut.
 func (n *Net) syncPort(h *host) error {
 	if h.init == nil {
-		return nil // plug applies the state at boot
+		return nil // Net.plug sets the port's state when the host boots
 	}
 	link, err := n.links.LinkByName(h.port)
 	if err != nil {
@@ -220,7 +221,8 @@ func (n *Net) LinkUp(name string) error {
 	return n.withEth0(name, "bring up", (*netlink.Handle).LinkSetUp)
 }
 
-// withEth0 calls do with n.mu held, and then waits for the link. what names the operation in errors.
+// withEth0 calls the callback with n.mu held, and then waits until the link is operational. The second argument describes the
+// operation in error messages.
 func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) error {
 	h := n.host(name)
 	n.mu.Lock()
@@ -234,7 +236,7 @@ func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link)
 	return nil
 }
 
-// inside calls do with the host's eth0 and a netlink handle in its network namespace.
+// inside calls the callback with a netlink handle in the host's network namespace and with the host's eth0.
 func (h *host) inside(do func(*netlink.Handle, netlink.Link) error) error {
 	if h.init == nil {
 		return errors.New("the host is powered off")
@@ -251,7 +253,7 @@ func (h *host) inside(do func(*netlink.Handle, netlink.Link) error) error {
 	return do(in, eth0)
 }
 
-// Drop randomly drops a share (0 to 1) of the packets to and from a host. It replaces any earlier share.
+// Drop randomly drops the given fraction (0 to 1) of the packets to and from a host. It replaces the fraction set by an earlier call.
 func (n *Net) Drop(name string, share float64) error {
 	if share < 0 || share > 1 {
 		return fmt.Errorf("drop %v of the packets of %s: want 0 to 1", share, name)

@@ -68,10 +68,10 @@ func (r Role) Valid() bool {
 type Principal struct {
 	Kind Kind
 	Name string
-	// Role is RoleNode for nodes, one of the others for users, and empty for coordinators.
+	// Role is RoleNode for nodes and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
 	Role Role
-	// Series is the generation of a node's certificate, or 0 if unset. coordinator/trust revokes a node's certificates by raising
-	// the minimum series that it accepts.
+	// Series is the generation number of a node's certificate, or 0 if unset. To revoke a node's certificates, package
+	// coordinator/trust raises the minimum Series that it accepts.
 	Series int64
 }
 

@@ -21,7 +21,7 @@ type Holder struct {
 // Set replaces the certificate.
 func (h *Holder) Set(c *tls.Certificate) { h.cert.Store(c) }
 
-// Get returns the certificate, nil before Set.
+// Get returns the certificate, or nil if Set has not been called.
 func (h *Holder) Get() *tls.Certificate { return h.cert.Load() }
 
 // RenewAt returns the time to renew a certificate, which is after two thirds of its lifetime. c.Leaf must be set.
@@ -54,7 +54,8 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
 }
 
-// AnyNode is a DNS name in every node's certificate, because Prometheus verifies one server name for all targets of a job.
+// AnyNode is a DNS name that is included in every node's certificate. The nodes need a common name because Prometheus expects the
+// same server name from all targets of a job.
 const AnyNode = "node.muster.internal"
 
 // AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake.
@@ -81,13 +82,14 @@ const agentLabelLength = 32
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
-		return AgentServerName // the handshake reports an unusable key
+		return AgentServerName // if the key is unusable, the handshake will report the error
 	}
 	sum := sha256.Sum256(append([]byte(AgentServerName), key...))
 	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName extracts an agent's server name, with its prefix if present, from a raw TLS ClientHello. It returns "" for other clients.
+// FindAgentName extracts an agent's server name from a raw TLS ClientHello. The result includes the per-agent prefix, if there is
+// one. It is "" if the client is not an agent.
 func FindAgentName(hello []byte) string {
 	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {
@@ -99,8 +101,8 @@ func FindAgentName(hello []byte) string {
 	return AgentServerName
 }
 
-// JoinTLS returns a configuration for a client that only has a join token. It accepts a coordinator whose CA matches the token's
-// hash. The check is part of the handshake, so it precedes sending the token's secret.
+// JoinTLS returns a configuration for a client that only has a join token. It accepts a coordinator whose CA matches the hash in
+// the token. This is checked during the handshake, before the client sends the token's secret.
 func JoinTLS(t Token) *tls.Config {
 	return client(nil, func(chain []*x509.Certificate) error {
 		for _, c := range chain[1:] {
@@ -112,8 +114,8 @@ func JoinTLS(t Token) *tls.Config {
 	})
 }
 
-// client returns a configuration that replaces host name verification with verify. Coordinators can change their address, and
-// clients may use names that are not in the certificate.
+// client returns a configuration that checks the server with the given callback instead of by host name. A host name check would
+// fail if a coordinator changed its address, or if a client used a name that is not in the certificate.
 func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config {
 	c := &tls.Config{
 		MinVersion:         tls.VersionTLS13,

@@ -19,7 +19,7 @@ type Token struct {
 	CAHash string
 	// ID is the token's public name, at most 32 lower-case letters and digits.
 	ID string
-	// Secret is base64 (URL alphabet, no padding) of SecretBytes bytes.
+	// Secret is a random value of length SecretBytes, encoded as base64 with the URL alphabet and no padding.
 	Secret string
 }
 

@@ -43,8 +43,8 @@ func withoutUnreadable(annotations map[string]string) map[string]string {
 	return annotations
 }
 
-// checkOverwrite checks the update of an object whose stored data is unreadable. Clients see such an object without
-// values, and writing that back would destroy the data.
+// checkOverwrite rejects an update without values if the object's stored data is unreadable. Such an object looks empty to
+// clients. A client that wrote the empty object back would destroy the stored data.
 func checkOverwrite(unreadable string, values int) []spec.FieldError {
 	if values > 0 {
 		return nil

@@ -20,7 +20,7 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 	toProto:   wire.DeploymentToProto,
 	fromProto: wire.DeploymentFromProto,
 	admit: func(d *spec.Deployment, opts spec.Options) []spec.FieldError {
-		d.Status = spec.DeploymentStatus{} // the leader stores it in a separate record
+		d.Status = spec.DeploymentStatus{} // the leader stores the status in a separate record
 		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
 	},
 	admitUpdate: spec.ValidateDeploymentUpdate,

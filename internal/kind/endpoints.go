@@ -37,7 +37,8 @@ var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 	},
 })
 
-// firstAddresses lists up to three addresses of the endpoints with the given readiness, and counts the rest.
+// firstAddresses lists up to three addresses of either the ready or the unready endpoints. If there are more addresses, it
+// appends "+ N more".
 func firstAddresses(e *musterv1.Endpoints, ready bool) string {
 	const shown = 3
 	var addresses []string

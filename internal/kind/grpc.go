@@ -27,7 +27,8 @@ const (
 // Verbs lists the standard methods.
 var Verbs = []Verb{Get, List, Watch, Create, Update, Delete}
 
-// FullMethod returns the gRPC name of a standard method, such as "/muster.v1.PodService/GetPod", or "" if the kind lacks it.
+// FullMethod returns the gRPC name of a standard method, such as "/muster.v1.PodService/GetPod". It returns "" if the kind does
+// not have that method.
 func (k *Kind) FullMethod(v Verb) string {
 	m := k.method(v)
 	if m == nil {
@@ -63,7 +64,7 @@ func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, 
 	return resp, err
 }
 
-// Watch starts a watch that lasts until ctx ends. Each call of next blocks until the next change arrives.
+// Watch starts a watch that lasts until ctx ends. Each call of the returned function blocks until the next change arrives.
 func (k *Kind) Watch(ctx context.Context, conn grpc.ClientConnInterface, req Request) (next func() (Response, error), err error) {
 	m := k.method(Watch)
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, k.FullMethod(Watch))
@@ -90,8 +91,11 @@ type Handlers struct {
 	Watch                             func(ctx context.Context, req Request, send func(Response) error) error
 }
 
-// ServiceDesc returns the kind's gRPC service with h as its standard methods. Interceptors see the generated message types.
-// typed is the generated description, which supplies the methods that h lacks. It may be zero if there are none.
+// ServiceDesc returns the kind's gRPC service, whose standard methods are implemented by the handlers in h. Interceptors see the
+// generated message types.
+//
+// The second argument is the generated service description. It supplies all methods that h does not implement. Pass the zero
+// value if h implements every method.
 func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc {
 	desc := &grpc.ServiceDesc{
 		ServiceName: string(k.service().FullName()), Metadata: k.service().ParentFile().Path(),

@@ -64,12 +64,13 @@ func (r Roles) For(v Verb) identity.Role {
 // Kind is a declared kind. Its functions panic if they are passed an object of another kind.
 type Kind struct {
 	Info
-	// ToProto and FromProto convert between the plain value and the message.
+	// ToProto and FromProto convert between the Go value, such as *spec.Pod, and the protobuf message.
 	ToProto   func(spec.Object) Message
 	FromProto func(Message) (spec.Object, error)
 	// Admit applies defaults to an object that a user wrote, and returns its errors and warnings.
 	Admit func(spec.Object, spec.Options) []spec.FieldError
-	// AdmitUpdate returns the changes from old to updated that are not allowed. It may copy allocated fields to updated.
+	// AdmitUpdate compares the old object with the updated object, and returns an error for each forbidden change. It may copy
+	// values that the server allocated, such as a cluster IP, into the updated object.
 	AdmitUpdate func(old, updated spec.Object) []spec.FieldError
 	// Encode returns an object in its Kubernetes form, including its status.
 	Encode func(Message) (manifest.JSON, error)
@@ -87,14 +88,15 @@ func (i *Info) Singular() string { return strings.ToLower(i.Name) }
 // Plural returns the lower-case plural, as in "muster get configmaps".
 func (i *Info) Plural() string { return strings.ToLower(i.PluralName) }
 
-// declaration is the typed form of a Kind with the plain value T and the message M. Kind documents the fields.
+// declaration is the typed form of a Kind. T is the kind's Go type, and M is its protobuf message. See Kind for the meaning of
+// the fields.
 type declaration[T spec.Object, M Message] struct {
 	Info
 	toProto     func(T) M
 	fromProto   func(M) (T, error)
 	admit       func(T, spec.Options) []spec.FieldError // nil if users can't write the kind
-	admitUpdate func(old, updated T) []spec.FieldError  // nil allows every change
-	encode      func(M) (manifest.JSON, error)          // nil encodes the plain value with Form
+	admitUpdate func(old, updated T) []spec.FieldError  // if nil, every change is allowed
+	encode      func(M) (manifest.JSON, error)          // if nil, Form.Encode is used
 	columns     []column[M]
 }
 
@@ -154,7 +156,7 @@ func Records() []wire.Record {
 	return records
 }
 
-// NewMessage returns a message of the kind that has only a namespace and a name.
+// NewMessage returns a new protobuf message of this kind. Only its namespace and name are set.
 func (k *Kind) NewMessage(name spec.ObjectName) Message {
 	m, meta := k.message.ProtoReflect().New(), &musterv1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}
 	m.Set(m.Descriptor().Fields().ByName("meta"), protoreflect.ValueOfMessage(meta.ProtoReflect()))

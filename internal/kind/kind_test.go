@@ -27,7 +27,7 @@ func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	}
 }
 
-// This test also fails if a kind takes the family of an internal record.
+// This test also fails if a kind uses the same key prefix (Family) in the store as an internal record.
 func TestEveryKindSurvivesTheStore(t *testing.T) {
 	codec := wire.Codec{Kinds: Records()}
 	for _, k := range All() {
@@ -49,7 +49,8 @@ func TestEveryKindSurvivesTheStore(t *testing.T) {
 	}
 }
 
-// pack and unpack skip unknown fields, so a new field in a standard message must not go unnoticed.
+// The functions pack and unpack silently skip unknown fields. This test fails if a standard message gets a new field that is
+// missing from Request or Response.
 func TestStandardMethodsCarryEveryField(t *testing.T) {
 	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}
 	var checkFilled func(m protoreflect.Message)

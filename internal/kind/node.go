@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Node is a machine with an agent. Its plain value has only the fields that users set.
-// Only admins may delete a node, because that revokes its certificate and frees its name for another machine.
+// Node is a machine with an agent. Its Go type, spec.Node, has only the fields that users set. Only admins may delete a node,
+// because deleting it revokes its certificate and frees its name for another machine.
 var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	Info: Info{
 		Name: "Node", PluralName: "Nodes", ShortNames: []string{"no"},
@@ -69,7 +69,8 @@ func nodeStatus(n *musterv1.Node) string {
 	return text
 }
 
-// nodeCause explains a node's verdict. It includes disk problems, because an agent that can't write opens no session.
+// nodeCause explains a node's verdict. It includes disk problems, because they can be the cause. An agent that can't write to its
+// disk can't open a session.
 func nodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetFacts().GetCannotStart(); why != "" {

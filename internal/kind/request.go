@@ -12,8 +12,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Request has the fields of all standard requests. The tags name the protobuf fields, which the .proto files document.
-// A method ignores the fields that its message lacks.
+// Request has the fields of all standard requests. Each struct tag is the name of a protobuf field; see the .proto files for its
+// meaning. A method ignores any field that does not exist in its request message.
 type Request struct {
 	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
 	Namespace string `proto:"namespace"`
@@ -61,8 +61,8 @@ func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
 	return v.Field(index.(int))
 }
 
-// fieldIndex returns the index of the field in t that corresponds to f, or -1.
-// Object fields are named after their kind, so they are recognized by having a meta field.
+// fieldIndex returns the index of the field in the struct type t that corresponds to f, or -1. A protobuf field that holds
+// objects has a different name for each kind. It is therefore recognized by its type, a message with a field named "meta".
 func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
 		switch {
@@ -78,7 +78,7 @@ func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 func newMessage(d protoreflect.MessageDescriptor) proto.Message {
 	t, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
 	if err != nil {
-		panic(err) // generated code registers all its messages
+		panic(err) // cannot happen, because the generated code registers all its messages
 	}
 	return t.New().Interface()
 }

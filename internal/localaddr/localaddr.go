@@ -12,10 +12,12 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// bridgePrefix starts the names of pod bridges. Their addresses are not suitable for advertising to other machines.
+// bridgePrefix is the name prefix of the network bridges for pods. The addresses of these bridges must not be advertised to other
+// machines.
 const bridgePrefix = "muster-"
 
-// ErrNoUniqueAddress means that the machine has no default route, and either no usable address or several.
+// ErrNoUniqueAddress means that no address could be chosen. The machine has no default route, and the number of its usable
+// addresses is not exactly one.
 var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
 // Find reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
@@ -40,8 +42,8 @@ func Find(ip netip.Addr) (assigned, connected bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Own returns the address to advertise to other machines. It prefers the source address of the default route, and otherwise uses
-// the machine's only address. If neither exists, it returns ErrNoUniqueAddress.
+// Own returns the address to advertise to other machines. This is the source address of the default route. If there is no default
+// route, the machine must have exactly one usable address, which is returned. Otherwise, the error is ErrNoUniqueAddress.
 func Own() (netip.Addr, error) {
 	if ip, err := Routed(); err == nil {
 		return ip, nil
@@ -68,7 +70,7 @@ func Own() (netip.Addr, error) {
 	return uniqueAddress(found)
 }
 
-// Routed returns the address of this machine's default route. It fails if there is none.
+// Routed returns the source address of this machine's default route. It fails if there is no default route.
 func Routed() (netip.Addr, error) {
 	// Connecting a UDP socket selects a source address without sending a packet.
 	conn, err := net.Dial("udp", "192.0.2.1:9")
@@ -79,7 +81,7 @@ func Routed() (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// uniqueAddress returns the only global unicast address in all. It ignores IPv6 addresses if there is a usable IPv4 address.
+// uniqueAddress returns the only global unicast address in the given list. It ignores IPv6 addresses if there is a usable IPv4 address.
 func uniqueAddress(all []netip.Addr) (netip.Addr, error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
 	if v4 := slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6); len(v4) > 0 {

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// kubernetesDefaults are the documented defaults that are not the zero value of their field, as JSON.
+// kubernetesDefaults maps field names to their documented Kubernetes defaults, as JSON. Fields that default to the zero value are
+// omitted.
 var kubernetesDefaults = map[string]string{
 	"hostUsers": `true`, "os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
 	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
@@ -23,7 +24,8 @@ var kubernetesDefaults = map[string]string{
 // withoutDefault lists the unsupported fields that have no acceptable value. Volume sources are not listed.
 var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
 
-// A new field of Kubernetes fails this test until its default is accepted, or it is listed as having none.
+// This test fails when Kubernetes adds a field whose default muster rejects. Either accept the default, or add the field to
+// withoutDefault.
 func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 	tested := 0
 	var visit func(typ reflect.Type, pattern string, table fieldTable)

@@ -13,7 +13,7 @@ func mapSecret(m *Mapper, s *spec.Secret) {
 	m.Field("type", &s.Type)
 	m.Field("immutable", &s.Immutable)
 	m.emit(JSON{"type": ""})
-	var stringData map[string]string // input only; its values override those of data
+	var stringData map[string]string // only used when decoding; its values override the values in "data"
 	m.Field("stringData", &stringData)
 	for key, text := range stringData {
 		if s.Data == nil {

@@ -35,7 +35,7 @@ func mapContainer(m *Mapper, c *spec.Container, isInit bool) {
 	mapContainerSecurity(m.Object("securityContext"), &c.Security)
 	mapRestartRules(m, c, isInit)
 
-	// These defaults are stored as empty strings.
+	// muster stores the default values of these fields as empty strings, so add them to the output explicitly.
 	m.emit(JSON{"terminationMessagePath": spec.DefaultTerminationMessagePath, "terminationMessagePolicy": spec.TerminationMessageFile})
 	if c.Image != "" {
 		m.emit(JSON{"imagePullPolicy": c.PullPolicy()})
@@ -84,7 +84,7 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 		switch {
 		case m.encoding():
 			codes.emit(JSON{"operator": map[bool]string{true: "In", false: "NotIn"}[r.In], "values": nil})
-		case isInit && c.RestartPolicy == "": // validation rejects the whole list, so errors in single rules add nothing
+		case isInit && c.RestartPolicy == "": // validation rejects the whole list, so do not report errors for each rule
 		case !m.has("exitCodes"):
 			codes.fail("", spec.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":
@@ -121,7 +121,7 @@ func encodeResourceList(r spec.ResourceList) JSON {
 	return nonEmpty(JSON{"cpu": quantityText(r.MilliCPU, "m"), "memory": quantityText(r.MemoryBytes, "")})
 }
 
-// decodeResourceList sets CPU and memory in out, and returns all quantities of the field.
+// decodeResourceList decodes the named field and returns all of its quantities. It also stores the CPU and memory amounts in *out.
 func decodeResourceList(m *Mapper, field string, out *spec.ResourceList) (given corev1.ResourceList) {
 	m.Field(field, &given)
 	for _, name := range slices.Sorted(maps.Keys(given)) {

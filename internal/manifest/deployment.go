@@ -23,7 +23,7 @@ func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
 	m.seconds("minReadySeconds", &s.MinReady)
 	m.Field("revisionHistoryLimit", &s.RevisionHistoryLimit)
 	m.Field("paused", &s.Paused)
-	// Reject an explicit zero here, because defaulting would replace it before validation.
+	// Reject an explicit zero here. Validation would not see the zero, because it is replaced with the default first.
 	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 {
 		m.fail("progressDeadlineSeconds", spec.Invalid, 0, "must be greater than minReadySeconds")
 	}
@@ -33,7 +33,7 @@ func mapPodTemplate(m *Mapper, t *spec.PodTemplate) {
 	m.emit(JSON{"metadata": JSON{}})
 	m.Object("metadata").Field("labels", &t.Labels)
 	m.Object("metadata").Field("annotations", &t.Annotations)
-	m.Object("metadata").Ignore(ignoredMetadata + " name namespace") // the Deployment names its pods
+	m.Object("metadata").Ignore(ignoredMetadata + " name namespace") // the Deployment sets the name and namespace of its pods
 	mapPodSpec(m.Object("spec"), &t.Spec)
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// mapEnv maps the variables of a container. With IgnoreUnsupported, a variable from an unsupported source is dropped rather than
-// left empty, because a program can see the difference.
+// mapEnv maps the environment variables of a container. If Options.IgnoreUnsupported is set, a variable with an unsupported
+// source is dropped. It is not set to an empty value, because programs may treat empty and unset variables differently.
 func mapEnv(m *Mapper, env *[]spec.EnvVar) {
 	var kept []spec.EnvVar
 	List(m, "env", env, func(m *Mapper, e *spec.EnvVar) {
@@ -64,7 +64,7 @@ func mapEnvFrom(m *Mapper, e *spec.EnvFrom) {
 	})
 }
 
-// mapConfigRef maps a reference to a ConfigMap or Secret. The field's name is the kind followed by suffix, as in "secretRef".
+// mapConfigRef maps a reference to a ConfigMap or Secret. The field's name is the kind followed by the given suffix, as in "secretRef".
 func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper)) {
 	for _, k := range []string{spec.KindConfigMap, spec.KindSecret} {
 		if ref := m.objectIf(strings.ToLower(k[:1])+k[1:]+suffix, *kind == k); ref != nil {
@@ -86,7 +86,7 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	missing := *fieldPath == ""
 	if ref.Field("apiVersion", &version) && version != "" && version != "v1" {
 		ref.fail("apiVersion", spec.NotSupported, version, `supported values: "v1"`)
-		*fieldPath = "" // a path of an unknown version cannot be validated
+		*fieldPath = "" // the path can't be validated if its API version is unknown
 	}
 	if missing {
 		ref.fail("fieldPath", spec.Required, nil, "")

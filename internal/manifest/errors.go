@@ -32,7 +32,8 @@ func (d *decoder) warn(path, message string) {
 // full reports whether the document has reached MaxErrors.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
-// record adds an error or warning to the object. Beyond the limits, it only counts it.
+// record adds an error or warning to the object. Once the document has reached the limit (see MaxErrors), further entries are
+// only counted.
 func (d *decoder) record(f spec.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
@@ -82,7 +83,8 @@ func (d *decoder) notBuilt(path string) {
 	}
 }
 
-// addValidationErrors records the errors of validation. It skips warnings, and errors in fields that decoding has already rejected.
+// addValidationErrors records the errors that validation found. It skips warnings. It also skips an error if its field was
+// already rejected during decoding.
 func (d *decoder) addValidationErrors(found []spec.FieldError) {
 	own := len(d.object.Errors)
 	for _, f := range found {

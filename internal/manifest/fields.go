@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fieldSupport defines how Decode treats a field of Kubernetes. The zero value means that the field is not built.
+// fieldSupport defines how Decode treats a Kubernetes field. The zero value means that the field is unsupported and is reported
+// as "not built yet".
 type fieldSupport uint8
 
 const (
@@ -23,12 +24,13 @@ const (
 	nested
 )
 
-// fieldTable has the support of each field. Its keys are paths without list indexes, such as "spec.containers.name".
+// fieldTable maps each field to its level of support. The keys are paths without list indexes, such as "spec.containers.name".
 type fieldTable map[string]fieldSupport
 
 var listFields = fieldTable{"apiVersion": supported, "kind": supported, "items": supported, "metadata": ignored}
 
-// set adds the space-separated names below the path at, and marks all their parents as nested.
+// set adds fields with the support level u to the table. The first argument is the path of their parent, and the second is a
+// space-separated list of field names. All parent fields are marked as nested.
 func (f fieldTable) set(at, names string, u fieldSupport) {
 	for name := range strings.FieldsSeq(names) {
 		path := join(at, name)
@@ -40,8 +42,10 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// acceptedValues lists, as JSON, the values of unsupported fields that match muster's behaviour. Most are Kubernetes' defaults.
-// Each key is a path suffix. For a list field, the values apply to its items. A zero value of a non-pointer field needs no entry.
+// acceptedValues lists the values that Decode accepts for otherwise unsupported fields, as JSON. These values describe what
+// muster does anyway, and most of them are Kubernetes' defaults.
+//
+// Each key is a path suffix. For a list field, the values apply to its items. The zero value of a non-pointer field is always accepted.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.os":                  {`{"name":"linux"}`},
@@ -75,7 +79,7 @@ func (d *decoder) reportUnsupported(object any, table fieldTable) {
 	d.walk("", "", reflect.ValueOf(object).Elem(), table)
 }
 
-// walk checks the fields of the struct v. pattern is path without its list indexes.
+// walk checks the fields of the struct v, which is at the given path. The argument pattern is the same path without list indexes.
 func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) {
 	for _, f := range jsonFields(v.Type()) {
 		fv := v.FieldByIndex(f.index)
@@ -145,8 +149,9 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether two error paths refer to the same volume: found to an unsupported source, and missed to its
-// hostPath. Validation demands a hostPath after the real source was rejected, and that second error would be misleading.
+// isVolumeSource reports whether the first path refers to an unsupported volume source, and the second path to the hostPath of
+// the same volume. After an unsupported source is rejected, validation reports that the volume's hostPath is missing. That second
+// error would be misleading.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

@@ -30,8 +30,8 @@ var forms []*Form
 
 // Register makes Decode accept manifests of the Kubernetes type K. It must be called during initialization.
 //
-// mapping names the supported fields other than the metadata. Decode reports all other fields of K as not built.
-// check applies defaults to a copy of a decoded object and validates it.
+// The mapping function declares the supported fields, except for the metadata. Decode reports all other fields of K as "not built
+// yet". The check function receives a copy of the decoded object. It must apply the defaults and validate the result.
 func Register[K, T any, P interface {
 	*T
 	spec.Object
@@ -68,7 +68,7 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 	d.reportUnsupported(typed, f.fields())
 	d.addValidationErrors(f.check(f.read(fields, &pass{decoder: d, validating: true})))
 	if !d.object.Failed() {
-		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // a second copy, without defaults
+		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // decode again, because f.check added defaults to the first copy
 	}
 }
 
@@ -98,7 +98,7 @@ func supportedKinds() string {
 	return "supported values: " + strings.Join(quoted, ", ") + `, "List"`
 }
 
-// The forms of the kinds whose plain values are defined in internal/spec.
+// The forms of the kinds whose Go types are defined in internal/spec.
 var (
 	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod) []spec.FieldError {
 		return append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)

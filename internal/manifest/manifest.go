@@ -31,12 +31,12 @@ const (
 	MaxDocument = 2 << 20
 )
 
-// Limits on the errors that Decode reports for one document. All items of a List share them.
+// Limits on the errors that Decode reports for one document. A List counts as one document, regardless of the number of its items.
 const (
-	// MaxErrors limits the listed errors and warnings. One more entry counts the rest. Warnings may use only half of the limit,
-	// so that they cannot hide the first errors.
+	// MaxErrors is the maximum number of listed errors and warnings. If there are more, one extra entry reports how many were
+	// omitted. Warnings may use only half of the limit, so that they cannot hide the first errors.
 	MaxErrors = 100
-	// maxText limits names and the strings in an error, in bytes. Longer strings are truncated.
+	// maxText is the maximum length in bytes of an object's name and of each string in an error. Longer strings are truncated.
 	maxText = 1024
 )
 
@@ -45,8 +45,9 @@ type Options struct {
 	// IgnoreUnsupported turns errors about unsupported fields into warnings. An unsupported volume source remains an error,
 	// because the pod could not work without the volume.
 	IgnoreUnsupported bool
-	// KeepServerFields moves server-set fields to Object.ServerFields, so that the caller can compare them with the live object.
-	// Otherwise spec.nodeName and metadata.ownerReferences are errors, and the other server-set fields are warnings.
+	// KeepServerFields controls fields that only the server may set. If it is true, they are moved to Object.ServerFields, so
+	// that the caller can compare them with the live object. If it is false, spec.nodeName and metadata.ownerReferences cause
+	// errors, and the other such fields cause warnings.
 	KeepServerFields bool
 }
 
@@ -63,8 +64,9 @@ type Object struct {
 	Value spec.Object
 	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
 	AnyReplicas bool
-	// Errors has the errors and warnings with their Kubernetes field paths. Beyond MaxErrors, an item of a List can fail without
-	// an entry here. An extra Object of the kind List then follows the items and counts the omitted errors.
+	// Errors lists the errors and warnings with their Kubernetes field paths. Once a List has reached MaxErrors, its remaining
+	// items can fail without an entry here. In that case, Decode appends an extra Object of the kind List, which reports the
+	// number of omitted errors.
 	Errors []spec.FieldError
 	// ServerFields is nil unless Options.KeepServerFields is set.
 	ServerFields []ServerField
@@ -75,11 +77,12 @@ type Object struct {
 // Failed reports whether the object has an error other than a warning. Such an object must not be stored.
 func (o *Object) Failed() bool { return o.failed }
 
-// Decode reads all documents of the file named source. Problems in one document go into its Object.Errors and do not affect the
-// others. Decode returns an error only if the file is empty, exceeds MaxFile, is not UTF-8 or has an invalid document separator.
+// Decode reads all documents in data. The argument source is the file name to use in messages. Problems in one document go into
+// its Object.Errors and do not affect other documents. Decode returns an error only if the file is empty, exceeds MaxFile, is not
+// UTF-8 or has an invalid document separator.
 //
-// Decode also runs the coordinator's validation, so that the user sees all errors together. It leaves validation warnings, and
-// checks that depend on the coordinator's flags, to the coordinator.
+// Decode also runs the coordinator's validation, so that the user sees all errors together. It does not report validation
+// warnings, and it skips checks that depend on the coordinator's flags. The coordinator handles both later.
 func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	if len(data) > MaxFile {
 		return nil, fmt.Errorf("%s: %d bytes; at most %d: split it into smaller files", source, len(data), MaxFile)
@@ -210,7 +213,8 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 	"NetworkPolicy":      {"networking.k8s.io/v1", "is not enforced: all traffic to and from pods is allowed"},
 }
 
-// unsupportedKinds are common Kubernetes kinds that muster lacks. They are reported as not built rather than unknown.
+// unsupportedKinds are common Kubernetes kinds that muster does not support. They are reported as "not built yet" instead of as
+// unknown kinds.
 var unsupportedKinds = []string{
 	"ControllerRevision", "CronJob", "CSIDriver", "CustomResourceDefinition", "DaemonSet", "EndpointSlice", "Event",
 	"HorizontalPodAutoscaler", "Ingress", "IngressClass", "Job", "Lease", "LimitRange", "MutatingWebhookConfiguration", "Node",
@@ -261,7 +265,8 @@ func (d *decoder) identify(fields map[string]any) bool {
 	return ok
 }
 
-// anyHost allows probes of any address. Only the coordinator knows its --allow-probe-host flag.
+// anyHost allows probes of any address. The coordinator checks the addresses later, because only the coordinator knows the value
+// of --allow-probe-host.
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
 // decode converts one object, given both as JSON text and as parsed fields.

@@ -268,8 +268,8 @@ func TestAliasesAreExpanded(t *testing.T) {
 	}
 }
 
-// leaves calls f for every leaf field of the type t. f gets the field's path and a function that sets only that field in a value
-// of type t. Lists get one item.
+// leaves calls the callback f for every leaf field of the type t. The callback receives the field's path and a setter function.
+// The setter fills in only that field in a value of type t, and gives each list on the path one item.
 func leaves(t reflect.Type, path string, depth int, f func(path string, fill func(reflect.Value))) {
 	switch {
 	case t == reflect.TypeFor[resource.Quantity](), t == reflect.TypeFor[intstr.IntOrString](), t == reflect.TypeFor[metav1.Time](),
@@ -317,7 +317,7 @@ func fillLeaf(v reflect.Value) {
 	}
 	switch v.Kind() {
 	case reflect.String:
-		v.SetString("In") // valid as an operator, and as good as any other string elsewhere
+		v.SetString("In") // operator fields need a valid operator, and any string works for other fields
 	case reflect.Bool:
 		v.SetBool(true)
 	case reflect.Int32, reflect.Int64, reflect.Int:
@@ -473,7 +473,8 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 	}
 }
 
-// withValidFileKinds replaces the kinds in file volumes by valid ones. A kind that was set still differs from one that was empty.
+// withValidFileKinds replaces the Kind fields in file volumes with valid values. It maps empty and non-empty kinds to different
+// values, so that a change of the field stays visible.
 func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	for _, v := range volumes {
 		if v.Files == nil {

@@ -21,17 +21,18 @@ type JSON = map[string]any
 //   - Listing records the paths of the supported fields. It acts like decoding a manifest that has all nested objects but no values.
 type Mapper struct {
 	*pass
-	object JSON   // nil if absent; encoding creates it on the first write
+	object JSON   // nil if the object is absent; when encoding, the first write creates it
 	path   string // for error messages, such as "spec.containers[0]"
 	parent *Mapper
-	name   string // the key of object in its parent
+	name   string // the key of this JSON object in its parent
 }
 
 // pass is the state that all Mappers of one manifest share.
 type pass struct {
 	decoder *decoder   // collects errors; nil when encoding
 	listed  fieldTable // nil unless listing
-	// validating is set if the decoded value is only validated. Its lists must then keep the indexes of the manifest.
+	// validating is set if the decoded value is used only for validation. No list items may be dropped then, so that the indexes
+	// in errors match the manifest.
 	validating bool
 }
 
@@ -42,8 +43,8 @@ func encode[T any](v *T, mapping func(*Mapper, *T)) JSON {
 	return m.object
 }
 
-// Field maps the field name to the variable that p points to. Encoding omits zero values, empty lists and empty maps.
-// Field reports whether it has decoded a value, so that the caller can convert or check it.
+// Field maps the named JSON field to the variable that p points to. When encoding, it omits zero values, empty lists and empty
+// maps. It reports whether it has decoded a value, so that the caller can convert or check that value.
 func (m *Mapper) Field(name string, p any) (decoded bool) {
 	switch {
 	case m.listed != nil:
@@ -65,7 +66,7 @@ func (m *Mapper) Field(name string, p any) (decoded bool) {
 	return false
 }
 
-// Object returns the Mapper of a nested object. Encoding omits the object if it stays empty.
+// Object returns the Mapper of a nested object. When encoding, the object is omitted if it stays empty.
 func (m *Mapper) Object(name string) *Mapper {
 	object, _ := m.object[name].(JSON)
 	return &Mapper{pass: m.pass, object: object, path: join(m.path, name), parent: m, name: name}
@@ -97,7 +98,8 @@ func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	}
 }
 
-// objectIf returns the Mapper of a nested object, or nil if it is absent. Encoding creates the object if create is true.
+// objectIf returns the Mapper of a nested object, or nil if the object is absent. When encoding, it first adds the object if the
+// argument create is true.
 func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	if create {
 		m.emit(JSON{name: JSON{}})
@@ -108,7 +110,8 @@ func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	return m.Object(name)
 }
 
-// oneOf yields the first of the named objects that the manifest has. Encoding yields the selected name, and listing yields all.
+// oneOf maps a choice between the named objects. When decoding, it yields the first of these objects that is present in the
+// manifest. When encoding, it yields the selected object. When listing fields, it yields all of the objects.
 func (m *Mapper) oneOf(selected string, names ...string) iter.Seq2[string, *Mapper] {
 	return func(yield func(string, *Mapper) bool) {
 		for _, name := range names {
@@ -119,15 +122,15 @@ func (m *Mapper) oneOf(selected string, names ...string) iter.Seq2[string, *Mapp
 	}
 }
 
-// Ignore declares fields that are safe to drop with a warning. names is a list of paths, separated by spaces.
+// Ignore declares fields that are safe to drop with a warning. The argument is a list of paths, separated by spaces.
 func (m *Mapper) Ignore(names string) {
 	if m.listed != nil {
 		m.listed.set(m.path, names, ignored)
 	}
 }
 
-// emit adds fields to the output unless they are set already. It does nothing when decoding.
-// After a call of Field, it therefore supplies the value to print in place of an omitted zero value.
+// emit adds fields to the output, but does not overwrite fields that are already set. It does nothing when decoding. Call it
+// after Field to supply the value to print when Field has omitted a zero value.
 func (m *Mapper) emit(fields JSON) {
 	if !m.encoding() {
 		return
@@ -148,7 +151,7 @@ func (m *Mapper) encoding() bool { return m.decoder == nil }
 // has reports whether the manifest that is being decoded sets the field. A null does not count.
 func (m *Mapper) has(name string) bool { return !m.encoding() && m.object[name] != nil }
 
-// count returns how many of the fields the manifest sets.
+// count returns how many of the named fields are set in the manifest.
 func (m *Mapper) count(names ...string) (n int) {
 	for _, name := range names {
 		if m.has(name) {
@@ -165,13 +168,13 @@ func (m *Mapper) fail(name string, kind spec.ErrorKind, value any, message strin
 	}
 }
 
-// WithOptional adds the optional fields that are not empty to object, and returns object.
+// WithOptional copies the non-empty fields of the second object into the first object, and returns the first object.
 func WithOptional(object, optional JSON) JSON {
 	maps.Copy(object, nonEmpty(optional))
 	return object
 }
 
-// nonEmpty removes zero values, empty lists and empty maps from object, and returns object.
+// nonEmpty removes zero values, empty lists and empty maps from the given object, and returns the same object.
 func nonEmpty(object JSON) JSON {
 	maps.DeleteFunc(object, func(_ string, v any) bool { return v == nil || isEmpty(reflect.ValueOf(v)) })
 	return object

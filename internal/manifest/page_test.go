@@ -10,16 +10,16 @@ import (
 	"testing"
 )
 
-// page documents the supported fields. The text after mark is generated from the mappings.
+// page is the document that lists the supported fields. Everything after the marker line in it is generated from the mappings.
 const (
 	page = "../../docs/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
 )
 
-// known lists the kinds in the order of the page.
+// known lists the kinds in the order in which docs/kubernetes.md describes them.
 var known = []*Form{PodForm, DeploymentForm, ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm}
 
-// row is a table row that groups the fields of one struct by their support.
+// row is one row of a generated table. It groups the fields of one struct by their level of support.
 type row struct {
 	path                       string
 	supported, warned, refused []string
@@ -55,7 +55,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below returns the rows at and below path, with paths relative to it.
+// below returns the rows for the given path and for its nested fields. It removes that path from the start of each row's path.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -153,7 +153,8 @@ func TestDocsListEveryField(t *testing.T) {
 	}
 }
 
-// supportOf returns the support of a field or of its closest listed parent. It returns false if the field itself is marked as nested.
+// supportOf returns the support level of a field. If the table does not list the field, it uses the closest listed parent. It
+// returns false if the field itself is marked as nested.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := table[at]; {

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cutJSON splits off the first object of a stream of JSON objects. It returns any other text as a single document.
+// cutJSON splits off the first object of a stream of JSON objects. If the text is not such a stream, it returns the whole text as
+// one document.
 func cutJSON(text []byte) (doc, rest []byte) {
 	body := withoutSeparator(text)
 	values := json.NewDecoder(bytes.NewReader(body))
@@ -38,10 +39,11 @@ func withoutSeparator(doc []byte) []byte {
 	return doc
 }
 
-// listKind matches the line with the kind of a List in the output of "get -o yaml" and "get -o json".
+// listKind matches a line such as "kind: List" in the output of "get -o yaml" and "get -o json".
 var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?\w*List"?,?\s*$`)
 
-// maxSize returns the size limit of a document. A List may contain a whole cluster, so MaxDocument applies to each item instead.
+// maxSize returns the size limit of a document. A List may be as large as MaxFile, because it can contain all objects of a
+// cluster. MaxDocument then applies to each item of the List.
 func maxSize(doc []byte) int {
 	if len(doc) > MaxDocument && listKind.Match(doc) {
 		return MaxFile
@@ -133,8 +135,9 @@ func hasLoneSurrogate(doc []byte) bool {
 	}
 }
 
-// checkYAML returns an error message if doc is invalid, has text after its value, or has aliases that expand too far. It returns
-// "" otherwise. The conversion to JSON would ignore the extra text and would expand aliases of any size.
+// checkYAML returns an error message if doc is invalid, has extra text after its value, or is too large with its aliases
+// expanded. It returns "" otherwise. These checks are needed because the conversion to JSON ignores extra text and does not limit
+// the expanded size.
 func checkYAML(doc []byte) string {
 	values := goyaml.NewDecoder(bytes.NewReader(doc))
 	var v any

@@ -21,7 +21,7 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	if enable := !s.DisableServiceLinks; m.Field("enableServiceLinks", &enable) {
 		s.DisableServiceLinks = !enable
 	}
-	m.emit(JSON{"enableServiceLinks": false}) // Field omits false, but the default is true
+	m.emit(JSON{"enableServiceLinks": false}) // m.Field omits false, but false must be printed because the default is true
 	List(m, "imagePullSecrets", &s.ImagePullSecrets, func(m *Mapper, name *string) { m.Field("name", name) })
 	List(m, "readinessGates", &s.ReadinessGates, func(m *Mapper, gate *string) { m.Field("conditionType", gate) })
 	mapPodSecurity(m.Object("securityContext"), &s.Security)

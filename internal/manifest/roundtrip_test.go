@@ -56,7 +56,7 @@ func parsed(t rapid.TB, v any) (fields JSON) {
 	return fields
 }
 
-// restrict calls restrictValue for everything that v contains, from the inside out.
+// restrict calls restrictValue for v and for every value nested in v. It visits the innermost values first.
 func restrict(t *rapid.T, v reflect.Value) {
 	if !v.IsValid() || !v.CanInterface() {
 		return
@@ -78,8 +78,8 @@ func restrict(t *rapid.T, v reflect.Value) {
 	}
 }
 
-// restrictValue removes from a random value what a manifest cannot express: server-set fields, numbers out of range, fractions of
-// seconds and conflicting alternatives. It also fills in the defaults that Encode prints.
+// restrictValue changes a random value so that a manifest can express it. It removes fields that only the server sets, numbers
+// that are out of range, fractions of seconds and conflicting alternatives. It also fills in the defaults that Encode prints.
 func restrictValue(t *rapid.T, value any) {
 	pick := func(choices ...string) string { return rapid.SampledFrom(choices).Draw(t, "choice") }
 	const quantityMask = 1<<29 - 1
@@ -162,7 +162,7 @@ func restrictValue(t *rapid.T, value any) {
 	}
 }
 
-// keepOne sets all but one of the variables to zero.
+// keepOne keeps one randomly chosen variable and sets all the others to zero.
 func keepOne(t *rapid.T, pointers ...any) {
 	keep := rapid.IntRange(0, len(pointers)-1).Draw(t, "alternative")
 	for i, p := range pointers {

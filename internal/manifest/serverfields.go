@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// serverPaths lists, by kind, the fields that the coordinator sets and "get -o yaml" prints. The key "" applies to all kinds.
+// serverPaths lists the fields that the coordinator sets, for each kind. These fields appear in the output of "get -o yaml". The
+// entry with the key "" applies to all kinds.
 var serverPaths = map[string][]string{
 	"": {
 		"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
@@ -18,7 +19,7 @@ var serverPaths = map[string][]string{
 // ServerField is a field in a manifest that only the coordinator may set, such as metadata.uid.
 type ServerField struct {
 	Path string
-	// Value has the types that json.Unmarshal uses for an any.
+	// Value is the field's value as generic JSON, such as a string, a float64 or a map[string]any.
 	Value any
 }
 
@@ -42,7 +43,7 @@ func takeServerFields(object map[string]any) []ServerField {
 	return taken
 }
 
-// normalize returns a deep copy of v with the types of json.Unmarshal, so all numbers become float64.
+// normalize returns a deep copy of v by encoding it to JSON and decoding it again. All numbers become float64.
 func normalize(v any) any {
 	var plain any
 	if b, err := json.Marshal(v); err == nil {

@@ -58,7 +58,8 @@ type subset struct {
 	ports           []spec.EndpointPort
 }
 
-// mapEndpoints also validates the object, because only the mapping knows the path of each endpoint in the manifest.
+// mapEndpoints maps an Endpoints object and also validates it. Validation errors need the manifest path of each endpoint, which
+// only this function knows.
 func mapEndpoints(m *Mapper, e *spec.Endpoints) {
 	var addressPaths, portPaths []string
 	List(m, "subsets", new(groupByPorts(e.Endpoints)), func(m *Mapper, s *subset) {

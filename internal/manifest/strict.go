@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unmarshalStrict unmarshals j into target and reports unknown fields and wrong types with their paths. v is the parsed form of
-// j. It returns false if target is unusable.
+// unmarshalStrict unmarshals the JSON text j into the target. The map v must be the parsed form of j. The method reports unknown
+// fields and wrong types with their paths. It returns false if the target is unusable.
 func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	before := *d.counts
 	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
@@ -30,7 +30,7 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 		d.add("", spec.Invalid, nil, err.Error())
 		return false
 	}
-	// Report the decoder's errors only if checkType found none, because its messages are clearer.
+	// The messages of checkType are clearer than those of the JSON decoder. Report the decoder's errors only if checkType found no error.
 	if *d.counts == before {
 		for _, err := range strict {
 			d.add("", spec.Invalid, nil, err.Error())
@@ -41,7 +41,8 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 
 var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 
-// quantityPattern limits the digits of a quantity and of its exponent, which bounds the time to parse it.
+// quantityPattern limits the number of digits in a quantity and in its exponent. Without this limit, parsing a quantity could
+// take very long.
 var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
 // checkType reports the parts of a JSON value that do not match the type t. It returns false if unmarshaling would fail.
@@ -158,7 +159,8 @@ func unmarshalError(t reflect.Type, err error) string {
 	return err.Error()
 }
 
-// describe returns the value to show in an error, which is nil for objects and lists, and the name of its JSON type.
+// describe returns the value to show in an error message, and the name of the value's JSON type. For objects and lists, the
+// returned value is nil.
 func describe(v any) (value any, is string) {
 	switch v := v.(type) {
 	case map[string]any:

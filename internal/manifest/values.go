@@ -53,10 +53,11 @@ func timestamp(t time.Time) any {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-// wholeSeconds rounds d up. The exact times of a sub-second probe are in an annotation of its pod.
+// wholeSeconds rounds d up to whole seconds. If a probe has sub-second timings, an annotation on its pod keeps the exact values.
 func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
-// seconds is like Field for a duration in whole seconds. It rejects numbers beyond 32 bits, which could overflow a Duration.
+// seconds is like Field, but maps a duration to a number of whole seconds. It rejects numbers that do not fit in 32 bits, because
+// they could overflow a Duration.
 func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	n := wholeSeconds(*d)
 	if !m.Field(name, &n) {
@@ -105,7 +106,8 @@ const (
 	maxMemory   = 1 << 50
 )
 
-// amount returns q in units of scale, rounded up. It reports an error in the field name unless the result is between 0 and limit.
+// amount returns the quantity q in units of the given scale, rounded up. If the result is negative or above the limit, it reports
+// an error for the named field.
 func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, limit int64) int64 {
 	switch {
 	case q.Sign() < 0:

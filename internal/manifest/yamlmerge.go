@@ -12,7 +12,8 @@ import (
 
 var mergeKey = regexp.MustCompile(`<<\s*:`)
 
-// yamlToJSON converts a document that checkYAML has accepted. Duplicate keys are errors, but a mapping may override merged keys.
+// yamlToJSON converts a document that checkYAML has accepted. Duplicate keys are errors. However, a mapping may override a key
+// that it inherits through the merge key "<<".
 func yamlToJSON(doc []byte) ([]byte, error) {
 	j, err := yaml.YAMLToJSONStrict(doc)
 	if err == nil || !mergeKey.Match(doc) {
@@ -36,7 +37,8 @@ func yamlToJSON(doc []byte) ([]byte, error) {
 	return yaml.YAMLToJSONStrict(doc)
 }
 
-// resolve returns the value of a node. Scalars are read as Kubernetes does: yes is a boolean, and a date is a string.
+// resolve returns the value of a YAML node. It reads scalars in the same way as Kubernetes. For example, an unquoted "yes" is a
+// boolean, and a date is a string.
 func resolve(n *yamlv3.Node) (v any, err error) {
 	var b bool
 	switch {
@@ -59,7 +61,8 @@ func resolve(n *yamlv3.Node) (v any, err error) {
 	return v, err
 }
 
-// resolveMapping follows https://yaml.org/type/merge.html: own keys win over merged ones, and earlier merged mappings over later ones.
+// resolveMapping returns the value of a YAML mapping with its merge keys ("<<") applied, as in https://yaml.org/type/merge.html.
+// The mapping's own keys override merged keys. If several merged mappings have the same key, the first mapping wins.
 func resolveMapping(n *yamlv3.Node) (map[any]any, error) {
 	out := map[any]any{}
 	var merged []any

@@ -70,7 +70,7 @@ func (m *Membership) next() (Change, bool) {
 }
 
 const (
-	// conflictExpiry is how long after its last notification a name conflict counts as resolved.
+	// conflictExpiry is the timeout of a name conflict. A conflict counts as resolved if memberlist has not reported it for this long.
 	conflictExpiry = 2 * maxRejoin
 	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are normal after a restart at a
 	// new address.

@@ -15,7 +15,8 @@ import (
 const (
 	// guardTimeout limits the time to connect to a guard and read its status.
 	guardTimeout = 400 * time.Millisecond
-	// refusedRetryDelay is the wait before retrying a refused connection, because the agent may be restarting its guard.
+	// refusedRetryDelay is the delay before retrying a refused connection. The retry is needed because the agent may be
+	// restarting its guard.
 	refusedRetryDelay = 200 * time.Millisecond
 )
 
@@ -28,8 +29,8 @@ const (
 	GuardAnswered GuardState = "answered"
 	// GuardRefused means that two connections, 200 ms apart, were refused. The kernel is up, but no guard is listening.
 	GuardRefused GuardState = "refused"
-	// GuardSilent covers all other outcomes. That includes a connection without a response, because the kernel also accepts
-	// connections for a stopped process.
+	// GuardSilent covers all other outcomes, including a connection that is accepted but gets no response. Such a connection does
+	// not prove that the guard works, because the kernel also accepts connections for a stopped process.
 	GuardSilent GuardState = "silent"
 )
 

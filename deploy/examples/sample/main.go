@@ -121,7 +121,7 @@ func web(ctx context.Context) error {
 		fmt.Fprintln(w, "/healthz fails from now on")
 	})
 	s := &http.Server{Addr: address(), Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-	stopped := context.AfterFunc(ctx, func() { _ = s.Close() }) // the program is exiting
+	stopped := context.AfterFunc(ctx, func() { _ = s.Close() }) // the error is irrelevant, because the program is exiting
 	defer stopped()
 	fmt.Println("serving on", s.Addr)
 	if err := s.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
@@ -139,7 +139,7 @@ func serveTCP(ctx context.Context, handle func(net.Conn)) error {
 	if err != nil {
 		return err
 	}
-	stopped := context.AfterFunc(ctx, func() { _ = l.Close() }) // the program is exiting
+	stopped := context.AfterFunc(ctx, func() { _ = l.Close() }) // the error is irrelevant, because the program is exiting
 	defer stopped()
 	fmt.Println("listening on", l.Addr())
 	for {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// start runs a subcommand until the test ends and returns the address that it was given to listen on.
+// start runs a subcommand until the test ends. It returns the listen address that it passed to the subcommand.
 func start(t *testing.T, verb string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// dialService connects to the named port of a Service in $NAMESPACE. The SRV record has the virtual address and the Service's port,
-// or the pods and their ports on a node without virtual addresses.
+// dialService connects to the named port of a Service in $NAMESPACE, which it finds with an SRV lookup. Normally, the lookup
+// returns the Service's virtual address and port. On a node without virtual addresses, it returns the pods and their ports.
 func dialService(ctx context.Context, service, port string) (net.Conn, error) {
 	_, targets, err := resolver().LookupSRV(ctx, port, "tcp", service+"."+os.Getenv("NAMESPACE")+".svc.cluster.local.")
 	if err != nil {
@@ -31,7 +31,7 @@ var shopClient = &http.Client{Timeout: 3 * time.Second, Transport: &http.Transpo
 	},
 }}
 
-// serveShop serves one part of the shop: its page at /, and /ready.
+// serveShop runs the HTTP server of one part of the shop. It serves the page at / and a readiness endpoint at /ready.
 func serveShop(ctx context.Context, page func(context.Context) (string, error)) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/ready", func(http.ResponseWriter, *http.Request) {})
@@ -66,7 +66,7 @@ func cartPage(ctx context.Context) (string, error) {
 	}
 	defer c.Close()
 	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
-	fmt.Fprint(c, "INCR cart\r\n") // if this fails, so does the read
+	fmt.Fprint(c, "INCR cart\r\n") // if the write fails, the read below fails too
 	var items int
 	_, err = fmt.Fscanf(c, ":%d\n", &items)
 	return fmt.Sprintf("items in the cart: %d\n", items), err

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// token returns the secret that both tiers share. It is read for each request, so it can be rotated without a restart.
+// token returns the secret that the front end and the back end share. The file is read for each request, so the secret can be
+// rotated without a restart.
 func token() (string, error) {
 	text, err := os.ReadFile(os.Getenv("TOKEN_FILE"))
 	return strings.TrimSpace(string(text)), err
@@ -28,7 +29,7 @@ func serve(ctx context.Context, mux *http.ServeMux) error {
 		defer close(done)
 		ending, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		_ = s.Shutdown(ending) // requests that take longer are dropped
+		_ = s.Shutdown(ending) // requests that take longer than 2 s are dropped
 	})
 	fmt.Println("serving on", s.Addr)
 	err := s.ListenAndServe()
@@ -97,7 +98,8 @@ func ask(ctx context.Context, path string) (said string, err error) {
 	return "", err
 }
 
-// resolver uses the DNS server in $MUSTER_DNS if that is set, and /etc/resolv.conf otherwise. A non-root agent can't listen on port 53.
+// resolver returns a resolver that uses the DNS server in $MUSTER_DNS. If the variable is not set, it uses /etc/resolv.conf. The
+// variable is needed because a non-root agent can't listen on the standard port 53.
 func resolver() *net.Resolver {
 	at := os.Getenv("MUSTER_DNS")
 	if at == "" {

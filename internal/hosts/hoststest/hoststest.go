@@ -27,8 +27,8 @@ type Net struct {
 	t testing.TB
 }
 
-// New creates and boots the named hosts, and removes them when the test ends. It skips the test if hosts can't be created, except
-// that this is a failure for root in CI.
+// New creates and boots the named hosts, and removes them when the test ends. If hosts can't be created, it skips the test. When
+// running as root in CI, it fails the test instead.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
 	if err := hosts.CheckSupport(); err != nil {
@@ -76,7 +76,7 @@ func (n *Net) Cut(name string) { n.t.Helper(); n.check(n.Net.Cut(name)) }
 // CutOneWay drops all packets from one host to another.
 func (n *Net) CutOneWay(from, to string) { n.t.Helper(); n.check(n.Net.CutOneWay(from, to)) }
 
-// Drop drops a share of a host's packets.
+// Drop drops the given fraction of a host's packets.
 func (n *Net) Drop(name string, share float64) { n.t.Helper(); n.check(n.Net.Drop(name, share)) }
 
 // Heal undoes Cut, CutOneWay and Drop.
