@@ -14,12 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// addressCheckInterval is how often the agent checks that the machine still has the node's address. The session would need
-// several seconds to notice the loss.
+// addressCheckInterval is how often the agent checks that the machine still has the node's address. Without this check, the
+// session would need several seconds to notice that the address is gone.
 const addressCheckInterval = time.Second
 
-// address is the IP address at which other machines reach this node. Unless --advertise fixes it, it can change. If the machine
-// loses the address, the session ends and the node adopts the local address of the next connection.
+// address is the IP address at which other machines reach this node. The address can change, unless it was set with --advertise.
+// If the machine loses the address, the session ends. The node then adopts the local address of its next connection to a
+// coordinator.
 type address struct {
 	fixed bool
 	log   *slog.Logger
@@ -48,9 +49,10 @@ func (a *address) withPortOf(listening string) string {
 	return net.JoinHostPort(a.String(), port)
 }
 
-// update adopts the local address of a new coordinator connection if the node's address is gone. It reports whether it did.
+// update receives the local address of a new coordinator connection. If the node's address is gone, update replaces it with that
+// local address. It reports whether the node's address changed.
 func (a *address) update(local netip.Addr) bool {
-	wake.Clear(a.lost) // an earlier loss must not end the new session
+	wake.Clear(a.lost) // an old notification must not end the new session
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if _, connected := localaddr.Find(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
@@ -69,7 +71,7 @@ func shouldFollow(now, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == now.Is4()
 }
 
-// Run polls the machine's addresses until ctx ends, and notifies lost when the node's address disappears.
+// Run polls the machine's addresses until ctx ends. It notifies the channel a.lost when the node's address disappears.
 func (a *address) Run(ctx context.Context) error {
 	was := true
 	for wake.Sleep(ctx, addressCheckInterval) {

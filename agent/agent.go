@@ -44,7 +44,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Agent is a single run of an agent. Its fields are listed in the order in which Run builds them, and are set before any part starts.
+// Agent contains the parts of a running agent. The fields are listed in the order in which Run sets them. Run sets all fields
+// before it starts any part.
 type Agent struct {
 	cfg         Config
 	log         *slog.Logger
@@ -149,7 +150,7 @@ func (a *Agent) joinCluster(ctx context.Context) (err error) {
 	return err
 }
 
-// findAddress determines the node's address and the network mode, which depends on it.
+// findAddress determines the node's address. It also chooses the network mode, because the mode depends on the address.
 func (a *Agent) findAddress(ctx context.Context) error {
 	ip, err := a.initialAddress(ctx)
 	if err != nil {
@@ -197,7 +198,7 @@ func newInstance() string {
 	return hex.EncodeToString(b[:])
 }
 
-// exportLogs also sends the log to an OpenTelemetry collector, if the environment names one.
+// exportLogs sends a copy of the agent's log to an OpenTelemetry collector, if one is configured in the environment variables.
 func (a *Agent) exportLogs(context.Context) error {
 	log, flush, err := telemetry.ExportLogs("agent", a.cfg.Node, version.Version, a.log)
 	if err == nil {
@@ -243,7 +244,8 @@ func (a *Agent) buildRunner(context.Context) error {
 	return err
 }
 
-// bindGossip binds the gossip port early, because the first session reports it. Gossip itself starts when a session delivers the key.
+// bindGossip binds the gossip port. It does this early, because the first session reports the port to the coordinator. Gossip
+// itself starts later, when the agent has received the gossip key.
 func (a *Agent) bindGossip(context.Context) error {
 	sockets, err := membership.Bind(a.cfg.GossipListen)
 	if err != nil {
@@ -304,7 +306,8 @@ func (a *Agent) serve(ctx context.Context) error {
 	return g.Wait()
 }
 
-// watchGuard keeps a guard running. It publishes the address of each replacement, which may use a different port.
+// watchGuard keeps a guard running. Whenever the guard is replaced, watchGuard publishes the new guard's address, because the
+// port may have changed.
 func (a *Agent) watchGuard(ctx context.Context) error {
 	return a.guard.Run(ctx, func(err error) {
 		a.log.Warn("guard replaced", "err", errors.Join(err, a.dir.WriteAddresses(a.advertised())))

@@ -37,7 +37,8 @@ type Config struct {
 	// Network is "host-gw" or "none". The default is host-gw if the machine supports it.
 	Network string
 	Labels  map[string]string
-	// RunAs is the user of containers without an image. The default is "nobody" for a root agent, and otherwise the agent's user.
+	// RunAs is the user that runs containers without an image. If the agent runs as root, the default is "nobody". Otherwise the
+	// default is the agent's own user.
 	RunAs string
 	// AllowPrivilegedPods lets pods request privileges and mount any host path.
 	AllowPrivilegedPods bool
@@ -45,15 +46,16 @@ type Config struct {
 	HostPathAllow []string
 	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
 	PodPIDs int64
-	// TimerSlack is the timer slack of pods. If it is zero, pods inherit the agent's.
+	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero, pods inherit the agent's value.
 	TimerSlack time.Duration
-	// ProbeCPUWarning is the percentage of a container's CPU limit that its probes may use before a warning. Zero disables the warning.
+	// ProbeCPUWarning is a percentage of a container's CPU limit. The agent warns if the container's probes use more CPU than
+	// that. Zero disables the warning.
 	ProbeCPUWarning int
 	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in memory only.
 	ProbeHistoryMiB int
-	// Program is the path of this executable. It runs the supervisors if no supervisor binary is embedded.
+	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor.
 	Program string
-	// OpenMetrics serves metrics and health without authentication.
+	// OpenMetrics, if true, lets clients read the metrics and health endpoints without authentication.
 	OpenMetrics bool
 	Log         *slog.Logger
 }

@@ -18,8 +18,8 @@ import (
 const (
 	// The data directory is checked every checkInterval, or every recheckInterval while it has a problem.
 	checkInterval, recheckInterval = 30 * time.Second, 5 * time.Second
-	// minFree (bytes) and minInodes are enough to start a pod and write its first logs. A shortage ends only when twice as much
-	// is free, which prevents flapping.
+	// A pod needs minFree bytes and minInodes inodes to start and write its first logs. After a shortage, twice these amounts
+	// must be free before pods can start again. This prevents the node's state from changing back and forth.
 	minFree, minInodes = 16 << 20, 256
 )
 
@@ -61,7 +61,7 @@ func (r *diskCheck) Run(ctx context.Context) error {
 			return nil
 		}
 		r.check()
-		if !wake.Sleep(ctx, time.Second) { // merge the requests of pods that fail together
+		if !wake.Sleep(ctx, time.Second) { // pause, so that many failing pods cause only one more check
 			return nil
 		}
 	}

@@ -23,7 +23,8 @@ func (a *Agent) buildServices(context.Context) error {
 		a.dns.Listen(dns.Address{IP: a.podNet.Gateway()})
 		return nil
 	}
-	// Without a pod network, the DNS server listens in the node's loopback range. It uses a free port if port 53 is not available.
+	// Without a pod network, the DNS server listens on one of the loopback addresses reserved for this node. It uses a free port
+	// if port 53 is not available.
 	number := cmp.Or(a.guard.Info().Node, 255)
 	a.dns.Listen(dns.Address{IP: netip.AddrFrom4([4]byte{127, 77, byte(number), 53}), AnyPort: true})
 	return nil
@@ -37,8 +38,8 @@ func (a *Agent) dnsAddress() string {
 	return ""
 }
 
-// resolvConf returns a function that generates a pod's /etc/resolv.conf. The node callback supplies the node's resolver
-// configuration, which depends on whether the pod has its own network namespace.
+// resolvConf returns a function that generates a pod's /etc/resolv.conf. The callback node returns the node's resolver
+// configuration. Its argument is true if the pod has its own network namespace.
 func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
 	return func(p *spec.Pod) string {
 		at := ""

@@ -20,7 +20,7 @@ type gossip struct {
 	address    *address
 	advertised func() datadir.Addresses
 	log        *slog.Logger
-	// bound is the listen address with the actual port, so that a new member can bind it again.
+	// bound is the listen address, including the port that was actually chosen. When gossip restarts, it binds this address again.
 	bound   string
 	sockets *membership.Sockets
 	moved   chan struct{} // notified when the node's address changes
@@ -29,7 +29,7 @@ type gossip struct {
 	keyReceived chan struct{}
 }
 
-// welcomed stores the gossip key and seeds that a new session has delivered.
+// welcomed stores the gossip key and the addresses of the initial peers. The coordinator sends them at the start of each session.
 func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
 		close(g.keyReceived)
@@ -39,7 +39,8 @@ func (g *gossip) welcomed(w session.Welcome) {
 // rebindInterval is the pause between attempts to bind the gossip port again.
 const rebindInterval = 10 * time.Second
 
-// Run waits for the key, then gossips until ctx ends. A member cannot change its address, so each address change starts a new member.
+// Run waits for the encryption key, and then runs gossip until ctx ends. A gossip member cannot change its address. Run therefore
+// starts a new member whenever the node's address changes.
 func (g *gossip) Run(ctx context.Context) error {
 	if !wake.Wait(ctx, g.keyReceived) {
 		return nil
@@ -61,7 +62,7 @@ func (g *gossip) Run(ctx context.Context) error {
 	}
 }
 
-// runMember runs one member until ctx ends or the node's address changes.
+// runMember takes part in the gossip cluster until ctx ends or the node's address changes.
 func (g *gossip) runMember(ctx context.Context) error {
 	wake.Clear(g.moved) // the new member already uses the current address
 	welcome := g.welcome.Load()

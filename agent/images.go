@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// imageMode is how a node treats images: run, ignore or refuse. reason is set if the node refuses images because it cannot run them.
+// imageMode describes how a node treats images. The mode is "run", "ignore" or "refuse". If the node refuses images because it
+// cannot run them, the field reason explains why.
 type imageMode struct{ mode, reason string }
 
 // refusal returns the reason why the node refuses images, or "" if it runs or ignores them.
@@ -22,7 +23,8 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages determines the image mode from --images. If the runtime cannot run images, works is false and reason explains why.
+// resolveImages determines the image mode from the --images setting. The parameter works is false if the runtime cannot run
+// images. The parameter reason then contains the explanation.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

@@ -18,10 +18,11 @@ import (
 )
 
 const (
-	// inventoryPause batches changes of the image store, because each report causes a write to etcd.
+	// inventoryPause is the minimum time between two updates of the inventory. Changes within that time are reported together,
+	// because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
-	// noSpaceTime is how long a node declines an image that did not fit on its disk. The time ends early if the free space grows
-	// by freedEnough bytes.
+	// noSpaceTime is how long a node declines an image after the image did not fit on its disk. The node accepts the image again
+	// sooner if the free space grows by freedEnough bytes.
 	noSpaceTime = 5 * time.Minute
 	freedEnough = 2 * minFree
 )
@@ -31,7 +32,7 @@ type inventory struct {
 	// free returns the free bytes of the store's file system.
 	free  func() uint64
 	event func(warning bool, reason, message string)
-	// changed is notified when the result of report changes.
+	// changed is notified when the method report would return a different result.
 	changed chan struct{}
 
 	mu      sync.Mutex
@@ -39,7 +40,8 @@ type inventory struct {
 	noSpace []failedPull // oldest first
 }
 
-// failedPull is a pull that ran out of disk space. free is the number of free bytes after its cleanup.
+// failedPull is a pull that ran out of disk space. The field free is the number of bytes that were free after the pull's files
+// were deleted.
 type failedPull struct {
 	image string
 	at    time.Time
@@ -81,7 +83,8 @@ func (v *inventory) forgetLocked(match func(failedPull) bool) {
 	}
 }
 
-// run keeps the inventory up to date until ctx ends. onStandby reports whether an image is kept for pods that may fail over to this node.
+// run keeps the inventory up to date until ctx ends. The callback onStandby reports whether an image is kept for pods that may
+// fail over to this node.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
 	for wake.Sleep(ctx, inventoryPause) {
 		wake.WaitAtMost(ctx, store.Changes(), recheckInterval)
@@ -102,8 +105,8 @@ func (v *inventory) refresh(ctx context.Context, store container.Images, onStand
 	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
 }
 
-// reportedImages selects the images for NodeInfo: first those that pods need, then the largest. The result does not depend on
-// when images were last used, so an idle node reports no changes.
+// reportedImages selects the images to list in NodeInfo. It first takes the images that pods need, and then the largest of the
+// other images. It ignores when images were last used, so that the list of an idle node does not change.
 func reportedImages(images []container.Image, onStandby func(name string) bool) (reported []spec.NodeImage) {
 	slices.SortFunc(images, func(a, b container.Image) int {
 		return cmp.Or(cmp.Compare(b.SizeBytes, a.SizeBytes), cmp.Compare(a.ID, b.ID))

@@ -30,8 +30,8 @@ const (
 	joinTimeout, joinRetry = 10 * time.Second, time.Second
 )
 
-// certificate manages the node's certificate on disk and in memory. It renews the certificate after two thirds of its lifetime,
-// and replaces it if it has expired or was revoked.
+// certificate manages the node's certificate on disk and in memory. The certificate is renewed after two thirds of its lifetime.
+// An expired or revoked certificate is replaced.
 type certificate struct {
 	cfg    *Config
 	path   string
@@ -42,12 +42,13 @@ type certificate struct {
 	// key is reused for all attempts to join. Requests with the same key count as one use of the token, so it is safe to retry
 	// after a lost response.
 	key *ecdsa.PrivateKey
-	// requests counts join requests, to choose coordinators in round-robin order.
+	// requests is the number of join requests sent so far. It is used to try the coordinators in turn.
 	requests int
 }
 
-// openCertificate loads the node's certificate, or requests one with the join token. It retries while no coordinator is reachable
-// or the node name is taken, since an administrator may free the name. It returns nil, nil if ctx ends.
+// openCertificate loads the node's certificate. If the node has no certificate yet, it requests one with the join token. It
+// retries while no coordinator is reachable. It also retries while the node name is taken, because an administrator may free the
+// name. It returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile)}
 	creds, err := identity.Load(c.path)
@@ -117,7 +118,8 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	}
 	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
 	c.requests++
-	// gRPC turns a handshake error into plain text, so detect a wrong CA during the handshake. Retrying cannot fix that error.
+	// A wrong CA must be recognized, because retrying cannot fix it. gRPC turns handshake errors into plain text, so capture the
+	// original error during the handshake.
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	verify := cfg.VerifyConnection
@@ -160,8 +162,9 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	return nil
 }
 
-// replace replaces a certificate that coordinators no longer accept. An expired certificate is renewed with its own key. A
-// revoked one needs the join token. last is the error that ended the previous session, or nil.
+// replace replaces a certificate that coordinators no longer accept. An expired certificate is renewed with its own key. To
+// replace a revoked certificate, the node needs the join token. The parameter last is the error that ended the previous session,
+// or nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -185,10 +188,11 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// Certificates from older coordinators lack the DNS name that Prometheus verifies. Renew them early, at most once per agent run.
+	// Certificates from older coordinators lack the DNS name that Prometheus verifies. Renew such a certificate early, but only
+	// once after each start of the agent.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
-	for wake.Sleep(ctx, time.Minute) { // one long sleep would miss clock changes and suspends
+	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine
 		if !due() {
 			continue
 		}

@@ -71,8 +71,8 @@ type Manager struct {
 	found  []Controller
 }
 
-// New detects the mounted hierarchies and creates the root in each one that is writable. It succeeds even if cgroups are
-// unavailable. Available and MakePod then return ErrUnavailable.
+// New detects the mounted cgroup hierarchies, and creates the agent's root cgroup in each writable hierarchy. It succeeds even if
+// cgroups are unavailable. In that case, the methods Available and MakePod return ErrUnavailable.
 func New(cfg Config) (*Manager, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q of cgroups is not an absolute path", cfg.DataDir)
@@ -121,11 +121,11 @@ func New(cfg Config) (*Manager, error) {
 	return m, nil
 }
 
-// builtinV2Files maps v1 controllers to the v2 files that replace them. Hybrid machines use v2 for these, because each extra
-// hierarchy slows down the start of a pod.
+// builtinV2Files maps v1 controllers to the v2 files that provide the same feature. On a machine with both cgroup versions, the
+// v2 files are preferred, because each extra hierarchy slows down the start of a pod.
 var builtinV2Files = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
 
-// hasV2Builtin reports whether the v2 root has the built-in replacement for the named controller.
+// hasV2Builtin reports whether the agent's root cgroup in v2 has a built-in file that replaces the named v1 controller.
 func (m *Manager) hasV2Builtin(name string) bool {
 	file := builtinV2Files[name]
 	if file == "" || m.root.Unified == "" {
@@ -135,8 +135,8 @@ func (m *Manager) hasV2Builtin(name string) bool {
 	return err == nil
 }
 
-// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If there are several, it prefers those below
-// /sys/fs/cgroup, and then the last one mounted.
+// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy is mounted several times,
+// mounts below /sys/fs/cgroup are preferred. If there is still a choice, the last mount is used.
 func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 	const usual = "/sys/fs/cgroup"
 	better := func(old, point string) string {
@@ -181,7 +181,8 @@ func makeRoot(mount, root string) (err error) {
 	return err
 }
 
-// makeRootV2 creates the root in the v2 hierarchy and enables the controllers along its path. usable is nil if no group can be created.
+// makeRootV2 creates the agent's root cgroup in the v2 hierarchy, and enables the controllers in that cgroup and its ancestors.
+// It returns the usable controllers, or nil if the cgroup cannot be created.
 func makeRootV2(mount, root string) (usable []string, reasons map[string]string) {
 	reasons = map[string]string{}
 	if mount == "" {
@@ -284,8 +285,8 @@ func (m *Manager) List() ([]string, error) {
 	return slices.Sorted(maps.Keys(names)), nil
 }
 
-// Sweep kills and removes each pod group for which wanted returns false. The timeout applies to each kill and each removal. Sweep
-// continues after an error.
+// Sweep calls the function wanted for each pod group. If the result is false, Sweep kills the group's processes and removes the
+// group. The timeout applies separately to each kill and each removal. Sweep continues after an error.
 func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (removed []string, err error) {
 	names, err := m.List()
 	if err != nil {
@@ -327,7 +328,7 @@ func childNames(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// isGone reports whether err means that the group was removed. Its files return ENODEV during the removal.
+// isGone reports whether err means that the group was removed. This includes ENODEV, which the kernel returns while it removes a group.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
 // write writes a cgroup file. It avoids package os, which would double the cost by trying to register the file with Go's poller.

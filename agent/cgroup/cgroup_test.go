@@ -51,8 +51,8 @@ func TestSharesWeightAndQuotaStayInTheKernelsBounds(t *testing.T) {
 	})
 }
 
-// tree simulates a cgroup v2 mount with regular files. Tests must call createGroup for each group first, because no kernel adds
-// the files.
+// tree simulates a cgroup v2 mount with regular files. The kernel does not create the control files here, so a test must call
+// createGroup before it uses a group.
 type tree struct {
 	t     *testing.T
 	mount string

@@ -104,10 +104,11 @@ func quota(milliCPU int64) int64 {
 	return max(min(milliCPU, math.MaxInt64/periodMicros)*periodMicros/1000, 1000)
 }
 
-// Limit sets all limits and removes those that are zero. It fails with ErrUnavailable if a nonzero limit has no controller.
+// Limit applies the limits in l to the group. A field that is zero removes the corresponding limit. Limit fails with
+// ErrUnavailable if a nonzero limit needs a controller that is unavailable.
 func (g Group) Limit(l Limits) error { return g.limit(l, false) }
 
-// limit implements Limit. For a new group it skips the writes that would only remove a limit.
+// limit implements Limit. If isNew is true, the group has no limits yet, and the writes that remove a limit are skipped.
 func (g Group) limit(l Limits, isNew bool) error {
 	for _, wanted := range []struct {
 		controller, text string
@@ -177,8 +178,8 @@ func (g Group) limit(l Limits, isNew bool) error {
 	return errors.Join(errs...)
 }
 
-// Unlimit removes the CPU limit of the group and of the named children, or of all children if none is named. Killed processes
-// need CPU time to exit.
+// Unlimit removes the CPU limits of the group and of the named children. If no names are given, it does this for all children.
+// Use it when killing processes, because they need CPU time to exit.
 func (g Group) Unlimit(children ...string) error {
 	dir := g.Dirs[CPU]
 	if dir == "" {

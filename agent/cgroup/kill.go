@@ -67,8 +67,8 @@ func (g Group) Kill(timeout time.Duration) error {
 	}
 }
 
-// killOnce sends SIGKILL to all processes of the group. The first rounds use v2's cgroup.kill if it exists. Otherwise it freezes
-// the group, which prevents forks and PID reuse, and kills each process individually.
+// killOnce sends SIGKILL to all processes of the group. In the first rounds, it uses the v2 file cgroup.kill if that file exists.
+// Otherwise it freezes the group and kills each process individually. The freeze prevents forks and PID reuse.
 func (g Group) killOnce(round int, left []int, end time.Time) error {
 	if slices.Contains(left, os.Getpid()) {
 		return errors.New("this process is in it")
@@ -93,8 +93,8 @@ func (g Group) killOnce(round int, left []int, end time.Time) error {
 	return errors.Join(err, thaw())
 }
 
-// freeze suspends the group's processes until thaw is called. It waits at most 100 ms for this, because a process in an
-// uninterruptible system call cannot be frozen.
+// freeze suspends the group's processes until the returned function is called. It waits at most 100 ms for the processes to stop,
+// because a process in an uninterruptible system call cannot be frozen.
 func (g Group) freeze(end time.Time) (thaw func() error) {
 	dir, file, on, off := g.Dirs[Freezer], "freezer.state", "FROZEN", "THAWED"
 	frozen := func() bool {
@@ -149,7 +149,7 @@ func (g Group) Remove(timeout time.Duration) error {
 }
 
 func remove(dir string) error {
-	if unix.Rmdir(dir) == nil { // fast path for a leaf, which avoids listing its files
+	if unix.Rmdir(dir) == nil { // fast path: a group without children can be removed directly
 		return nil
 	}
 	children, err := childNames(dir)

@@ -108,7 +108,7 @@ func start(t *testing.T, g Group, script string) (cmd *exec.Cmd, output io.Reade
 	return cmd, output
 }
 
-// until polls for at most 10 s.
+// until waits for the function ok to return true. It fails the test after 10 s.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
@@ -140,7 +140,8 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 
 func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
 	_, container := makePodAndContainer(t, realManager(t), Limits{MemoryBytes: 32 << 20})
-	// tail buffers the endless line until it is killed. Use only one process, because a second could be OOM-killed too.
+	// /dev/zero has no newline, so tail buffers its input until it is killed. Run only one process, because a second process
+	// could be OOM-killed too.
 	cmd, _ := start(t, container, "exec tail /dev/zero")
 	timer := time.AfterFunc(10*time.Second, func() { container.Kill(time.Second) })
 	defer timer.Stop()

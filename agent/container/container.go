@@ -47,8 +47,9 @@ type Runtime interface {
 	// image is missing, and with ErrFenced if the lease expires within a second. If the command cannot be executed, it fails with
 	// ErrCannotStart and creates no instance.
 	StartContainer(ctx context.Context, pod PodRef, c ContainerConfig) (Container, error)
-	// StopContainer sends the stop signal, kills the container after grace, and waits until all its processes have exited. It
-	// returns immediately if the container has already exited. A second call can shorten the grace period.
+	// StopContainer sends the stop signal, and kills the container when the grace period ends. It waits until all processes of
+	// the container have exited. It returns immediately if the container has already exited. A second call can shorten the grace
+	// period.
 	StopContainer(ctx context.Context, id ContainerID, grace time.Duration) error
 	// RemovePod kills the pod's remaining processes, waits for them to exit, and deletes its state and logs. It returns nil for
 	// an unknown pod.
@@ -124,14 +125,14 @@ const (
 
 // Dirs lists a pod's world-writable directories.
 type Dirs struct {
-	// Pod is MUSTER_POD_DIR. It contains the file "epoch" with the pod's epoch. In a container with an image it is mounted at
-	// ImagePodDir.
+	// Pod is the directory that containers know as MUSTER_POD_DIR. It contains the file "epoch", which stores the pod's epoch. If
+	// a container has an image, the directory is mounted at ImagePodDir.
 	Pod string
-	// Home and Tmp are HOME and TMPDIR of containers without an image.
+	// Home and Tmp are the directories that containers without an image use as $HOME and $TMPDIR.
 	Home, Tmp string
 }
 
-// ImagePodDir is MUSTER_POD_DIR in a container with an image.
+// ImagePodDir is the value of the environment variable MUSTER_POD_DIR in a container that has an image.
 const ImagePodDir = "/dev/muster"
 
 // A pod's user namespace maps the IDs 0 to MappedIDs-1 to the host IDs starting at FirstMappedID. Neither useradd nor systemd
@@ -154,9 +155,10 @@ type PodConfig struct {
 	Hostname        string
 	// IP is the pod's address.
 	IP string
-	// FenceSlot is the pod's slot in the fence page, 1 to 1023; 0 when the pod is not fenced.
+	// FenceSlot is the index (1 to 1023) of the pod's entry in the fence page, the shared memory that stores lease deadlines. It
+	// is 0 if the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period. It is capped at 500 ms when the lease expires.
+	// Grace is the pod's termination grace period. If the pod is stopped because its lease expires, the period is at most 500 ms.
 	Grace time.Duration
 	// OwnNetwork creates a network namespace for the pod. Otherwise the pod shares the node's network.
 	OwnNetwork bool
@@ -171,7 +173,7 @@ type PodConfig struct {
 	Resolv string
 	// Volumes are directories that live as long as the sandbox; containers mount them by name.
 	Volumes []PodVolume
-	// Limits apply to the pod's cgroup. Each is the sum of the containers' limits, or zero if any container is unlimited.
+	// Limits apply to the pod's cgroup. Each limit is the sum of the containers' limits. It is zero if any container lacks that limit.
 	Limits Limits
 }
 
@@ -187,9 +189,9 @@ type File struct {
 // PodVolume is a directory that is created and removed with the pod, like an emptyDir. By default it has mode 0777.
 type PodVolume struct {
 	Name string
-	// Files marks a volume that only WriteFiles writes to. The directory then has mode 0755.
+	// Files is true if the volume is written only by Runtime.WriteFiles. The directory then has mode 0755.
 	Files bool
-	// Memory backs the volume with a tmpfs.
+	// Memory is true if the volume is stored in memory, on a tmpfs.
 	Memory bool
 	// SizeLimit is in bytes, and 0 means unlimited. The kernel enforces it for a memory volume. For a disk volume, the caller
 	// must poll VolumeUsage.
@@ -220,32 +222,34 @@ type ContainerConfig struct {
 	Attempt int32
 	// Image is the ID of a stored image, or empty to run a host command. The caller applies the defaults from the image's ImageConfig.
 	Image string
-	// ImageVolumes are absolute paths in the image that stay writable under ReadOnlyRoot.
+	// ImageVolumes lists absolute paths in the image that stay writable even if ReadOnlyRoot is true.
 	ImageVolumes []string
 	// StopSignal is the number of the signal that stops the container; 0 means SIGTERM.
 	StopSignal int
-	// TerminationMessagePath is the path of the file to which the container can write its Container.Message. It is optional, and
-	// is ignored with IsolationNone. With FallbackToLogs, the tail of the log is used if the container fails and the file is
-	// empty.
+	// TerminationMessagePath is the path of the file to which the container can write its termination message
+	// (Container.Message). It is optional, and is ignored with IsolationNone. If FallbackToLogs is true and a failed container
+	// leaves the file empty, the end of the log is used as the message.
 	TerminationMessagePath string
 	FallbackToLogs         bool
 	Argv                   []string
 	// Env is the complete environment, as "NAME=value" entries.
 	Env []string
-	// WorkingDir is absolute. In an image it is created if it is missing.
+	// WorkingDir is the absolute path of the working directory. If the container's image lacks the directory, the runtime creates it.
 	WorkingDir string
-	// UID and GID select the container's user. For a host command, both may be -1 to run as the agent's user. With an image they
-	// are IDs inside the container. An image under IsolationUser has only these two IDs, and Groups is ignored.
+	// UID and GID select the container's user. For a host command, both may be -1, which selects the agent's user. If the
+	// container has an image, they are IDs inside the container. With IsolationUser, no other IDs exist in such a container, and
+	// Groups is ignored.
 	UID, GID int
 	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
-	// Otherwise /tmp is private, except for mounts below it.
+	// With the other isolation levels, the container has a private /tmp, but mounts with a target below /tmp are still visible.
 	Mounts []Mount
 	// Groups are supplemental groups.
 	Groups []int
 	Limits Limits
 	// AddCapabilities and DropCapabilities change the runtime's default set. Entries are names without the CAP_ prefix, or "ALL".
 	AddCapabilities, DropCapabilities []string
-	// ReadOnlyRoot makes everything read-only except the mounts, the pod's own directory and, without an image, /tmp.
+	// ReadOnlyRoot makes the container's file system read-only, except for the mounts and the pod's own directory. In a container
+	// without an image, /tmp also stays writable.
 	ReadOnlyRoot bool
 	// Hidden lists host directories that the container must not see, even if it mounts one of their ancestors.
 	Hidden []string
@@ -257,12 +261,13 @@ type ContainerConfig struct {
 
 // Mount makes a host path or a volume available at the absolute container path Target.
 type Mount struct {
-	// Source is an absolute host path, or empty if Volume is set. Within, if set, is an ancestor of Source from which symlinks
-	// must not escape.
+	// Source is an absolute host path. It is empty if Volume is set. The optional field Within names an ancestor directory of
+	// Source. Symlinks in Source must not lead out of that directory.
 	Source, Within string
 	// Volume is the name of one of the pod's volumes.
 	Volume string
-	// SubPath selects a path inside Source or Volume, and is created if it is missing. Symlinks in it must not point outside.
+	// SubPath selects a path inside Source or Volume. The path is created if it is missing. Symlinks in the path must not lead
+	// out of Source or Volume.
 	SubPath  string
 	Target   string
 	ReadOnly bool
@@ -330,8 +335,8 @@ type Interaction struct {
 	Env []string
 	// TTY allocates a terminal for the command. All output then goes to Stdout.
 	TTY bool
-	// Stdin is the command's input, or nil for none. A Read that is blocked when the command exits is not interrupted, and its
-	// data is discarded.
+	// Stdin is the command's input, and may be nil. If a Read call is still blocked when the command exits, the call is not
+	// interrupted. Any data that it returns later is discarded.
 	Stdin io.Reader
 	// Stdout and Stderr are each written by one goroutine. A blocked writer blocks the command.
 	Stdout, Stderr io.Writer

@@ -18,27 +18,30 @@ var (
 // Images is a runtime's image store. All methods are safe for concurrent use. A reference is written as in a manifest: "nginx",
 // "example.com/team/app:1.2" or "app@sha256:…".
 type Images interface {
-	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing. An image that was
-	// pulled with a pod's secret also counts as missing, unless auth contains a credential that the registry has accepted for it.
+	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing. If the image was
+	// pulled with a pod's secret, auth must contain a credential that the registry has accepted for this image. Otherwise the
+	// image counts as missing.
 	Find(ctx context.Context, ref string, auth []DockerConfig) (Image, error)
-	// Pull resolves a reference at its registry, and downloads and unpacks the missing layers. It tries the matching credentials of
-	// auth first, then the node's own. progress may be nil; it must not block.
+	// Pull resolves a reference at its registry, and downloads and unpacks the missing layers. It first tries the matching
+	// credentials in auth, and then the node's credentials. The callback progress may be nil, and must not block.
 	Pull(ctx context.Context, ref string, auth []DockerConfig, progress func(PullProgress)) (Image, error)
-	// Import stores the images of a tar archive from "docker save" or in the OCI layout. It may be compressed with gzip or zstd.
+	// Import stores the images from a tar archive. The archive must come from "docker save" or use the OCI layout. It may be
+	// compressed with gzip or zstd.
 	Import(ctx context.Context, archive io.Reader) ([]Image, error)
 	// List returns all stored images, the most recently used first.
 	List(ctx context.Context) ([]Image, error)
 	// Remove deletes a tag, and also the image if that was its last tag. Given a digest or an ID, it deletes the image. It fails
 	// with ErrNotFound or ErrImageInUse.
 	Remove(ctx context.Context, ref string) error
-	// Changes signals that an image or a name was added or removed. Signals are merged; the channel has one reader and is never closed.
+	// Changes returns a channel that is signalled when an image or an image name is added or removed. Several changes may produce
+	// only one signal. The channel supports one reader and is never closed.
 	Changes() <-chan struct{}
 }
 
 // DockerConfig is the content of a pull secret: the JSON of Docker's config.json, or of the older .dockercfg.
 type DockerConfig []byte
 
-// PullProgress is the state of a pull. It counts only the layers that were missing.
+// PullProgress describes the progress of an image pull. It does not count layers that were already stored on the node.
 type PullProgress struct {
 	// Bytes is the compressed size downloaded so far, out of TotalBytes.
 	Bytes, TotalBytes int64

@@ -9,12 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxLinkBytes limits the Service environment variables of a container, which allows about 120 Services. Without a limit, as in
-// Kubernetes, a namespace with many Services makes every exec fail with E2BIG.
+// maxLinkBytes limits the total size of a container's environment variables for Services. It is enough for about 120 Services.
+// Kubernetes has no such limit, and there every exec fails with E2BIG if the namespace has too many Services.
 const maxLinkBytes = 32 << 10
 
-// ServiceLinks returns the variables for the Services of a namespace, as "NAME=value". Services are sorted by name, and those beyond
-// 32 KiB are omitted. known is false before the first full update.
+// ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value". It adds Services in the order
+// of their names, and stops before the total size exceeds 32 KiB. The second result is false before the first full update.
 func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -31,8 +31,8 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// serviceLinks returns the kubelet's environment variables for a Service. If the Service has no working cluster IP, it returns
-// only NAME_SERVICE_*, with the DNS name and the pods' ports.
+// serviceLinks returns the environment variables that the kubelet would set for a Service. If the Service has no working cluster
+// IP, it returns only the NAME_SERVICE_* variables. These then contain the Service's DNS name and the ports of its pods.
 func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
 	if len(r.Ports) == 0 {
 		return nil

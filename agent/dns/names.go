@@ -39,7 +39,7 @@ type Names struct {
 	known bool
 	// virtual is true if cluster IPs work on this node.
 	virtual bool
-	// all stores the Services by namespace and name.
+	// The map all stores the Services, keyed by namespace and then by name.
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries.
 	hosts map[netip.Addr]string
@@ -69,7 +69,7 @@ func (n *Names) Update(u spec.ServiceUpdate) {
 	}
 }
 
-// setLocked replaces a Service; nil removes it.
+// setLocked adds or replaces a Service. If route is nil, it removes the Service.
 func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	namespace, service := strings.ToLower(name.Namespace), strings.ToLower(name.Name)
 	full := service + "." + namespace + "." + services
@@ -102,7 +102,7 @@ func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	}
 }
 
-// hostLabel returns an endpoint's hostname, or else its address, as one lower-case DNS label.
+// hostLabel returns an endpoint's hostname as one lower-case DNS label. If the endpoint has no hostname, its IP address is used.
 func hostLabel(e spec.Endpoint) string {
 	return strings.ToLower(strings.ReplaceAll(cmp.Or(e.Hostname, e.IP), ".", "-"))
 }
@@ -144,7 +144,7 @@ type lookupResult struct {
 	alias string
 	// virtual means that SRV records point to the Service itself instead of its pods.
 	virtual bool
-	// addresses provides the A and AAAA records, and ports provides the SRV records.
+	// The field addresses is the source of the A and AAAA records. The field ports is the source of the SRV records.
 	addresses []spec.Endpoint
 	ports     []port
 }

@@ -8,15 +8,16 @@ import (
 	"strings"
 )
 
-// hostResolv lists the host's resolver configurations. With systemd-resolved, the first names a local stub and the second names
-// the upstream servers.
+// hostResolv lists the host's resolver configuration files. On a host with systemd-resolved, the first file points to a local
+// stub resolver, and the second file lists the upstream servers.
 var hostResolv = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
 // NodeResolv returns the node's resolv.conf for use in a pod. ownNetwork is true if the pod has a network namespace.
 func NodeResolv(ownNetwork bool) string { return nodeResolv(hostResolv, ownNetwork) }
 
-// nodeResolv returns the first of files that the pod can use. A pod with a network namespace cannot reach resolvers on the host's
-// loopback. If no file is usable, it returns the first.
+// nodeResolv tries the given files in order, and returns the content of the first file that the pod can use. A pod with its own
+// network namespace cannot use a file that lists only loopback resolvers. If no file is usable, nodeResolv returns the content of
+// files[0].
 func nodeResolv(files []string, ownNetwork bool) string {
 	first := ""
 	for i, path := range files {
@@ -34,7 +35,7 @@ func nodeResolv(files []string, ownNetwork bool) string {
 	return first
 }
 
-// reachable reports whether any name server is not on loopback.
+// reachable reports whether a resolv.conf lists at least one name server with a non-loopback address.
 func reachable(resolv []byte) bool {
 	for lines := bufio.NewScanner(bytes.NewReader(resolv)); lines.Scan(); {
 		words := strings.Fields(lines.Text())

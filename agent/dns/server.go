@@ -67,7 +67,7 @@ type Server struct {
 
 // Address selects where a Server listens.
 type Address struct {
-	// IP does not have to be assigned to an interface yet. The zero value stops the listener.
+	// IP is the address to listen on. It does not have to be assigned to an interface yet. The zero value stops the listener.
 	IP netip.Addr
 	// AnyPort allows a fallback to a free port if port 53 is unavailable.
 	AnyPort bool
@@ -141,7 +141,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// serve serves one address until Listen changes it or ctx is done.
+// serve answers queries on one address. It returns when Listen sets another address or ctx is done.
 func (s *Server) serve(ctx context.Context, at Address) error {
 	packets, conns, err := bind(ctx, at)
 	if err == nil {
@@ -226,8 +226,8 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 	return packets, conns, nil
 }
 
-// listener closes its connections when a context is done or a write times out. dns.Server has no write timeout and waits for
-// connections on shutdown, so a client that does not read could block it.
+// listener closes its connections when a context is done or a write times out. This is needed because dns.Server has no write
+// timeout, and waits for all connections when it shuts down. A client that does not read could otherwise block the shutdown.
 type listener struct {
 	net.Listener
 	until context.Context
@@ -332,7 +332,8 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 // maxAliases limits a chain of ExternalName Services, which may be a loop.
 const maxAliases = 8
 
-// followAlias resolves the target if the reply ends with an unresolved CNAME. Stub resolvers do not do that themselves.
+// followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the records of the CNAME's target,
+// because clients do not look up the target themselves.
 func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
 	q, n := question.Question[0], len(reply.Answer)
 	if n == 0 || q.Qtype == dns.TypeCNAME {

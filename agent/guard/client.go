@@ -36,8 +36,8 @@ type Config struct {
 	DataDir string
 	// Argv is the command that runs the supervisor binary, such as {"/path/muster-supervisor"}. The path must be absolute.
 	Argv []string
-	// Listen is the guard's TCP address. A running guard switches to this address. With port 0 and the same host, it keeps its
-	// current port.
+	// Listen is the guard's TCP address. If a guard is already running, it switches to this address. If the port is 0 and the
+	// host is unchanged, the guard keeps its current port.
 	Listen string
 	// Loopback must be set if the node has a loopback address. The guard then reserves a node number, from which pod addresses
 	// are derived.
@@ -107,7 +107,8 @@ type refusedError struct{ text string }
 
 func (e *refusedError) Error() string { return e.text }
 
-// Is matches a syscall.Errno by its message, because the guard is another process and sends errors as text.
+// Is reports whether target is a syscall.Errno whose message appears in e. It compares text because the guard is another process
+// and sends its errors as text.
 func (e *refusedError) Is(target error) bool {
 	errno, ok := target.(syscall.Errno)
 	return ok && strings.Contains(e.text, errno.Error())
@@ -237,23 +238,24 @@ func (c *Client) Info() Info {
 	return c.info
 }
 
-// Page returns the node's fence page, mapped for writing. Do not cache the result, because a replacement guard creates a new page
-// if no supervisor has the old page open.
+// Page returns the node's fence page (the shared memory with the lease deadlines), mapped for writing. Do not cache the result,
+// because it can change when the guard is replaced. The new guard creates a new page if no supervisor has the old page open.
 func (c *Client) Page() *supervisor.MappedPage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page
 }
 
-// Expired reports whether the kill timer of the given slot and epoch has fired. It implements process.Fence.
+// Expired reports whether a fenced pod's kill timer has fired. The pod is identified by its index in the fence page and its
+// epoch. Expired implements process.Fence.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page.Expired(slot, epoch)
 }
 
-// Run replaces the guard whenever it dies or stops responding, until ctx is done.
-// It calls replaced after each attempt to replace the guard, and retries if the attempt failed.
+// Run replaces the guard whenever the guard dies or stops responding, until ctx is done. It passes the result of each attempt to
+// the callback, and retries if the attempt failed.
 func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	pause := 100 * time.Millisecond
 	for outdated := c.outdated(); ; outdated = false {
@@ -277,10 +279,11 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	}
 }
 
-// monitor blocks until the guard exits or is stuck, or ctx is done. It detects an exit by EOF on the long-lived connection.
+// monitor blocks until the guard exits, the guard is stuck, or ctx is done. EOF on the long-lived connection shows that the guard
+// has exited.
 //
-// An outdated guard is killed only at the first ping. By then the agent has a session, so the coordinator has no reason to query
-// the guard while it is being replaced.
+// If outdated is true, monitor kills the guard, but not before the first ping. This delay lets the agent open a session first.
+// The coordinator then has no reason to query the guard during the replacement.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec

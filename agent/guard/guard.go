@@ -59,19 +59,19 @@ type server struct {
 	mu     sync.Mutex
 	agent  supervisor.SupervisorRecord
 	listen net.Listener
-	// listenAddr is the configured address. The listener's Addr method may spell it differently.
+	// listenAddr is the address as it was configured. The listener's Addr method may return the same address in another form.
 	listenAddr string
 	number     int
 	numberConn *net.UDPConn
 
 	statusMu sync.Mutex
-	// status is the cached status line, and statusAt is when its computation started.
+	// status is the cached status line. statusAt is the time at which the guard started to compute that line.
 	status   string
 	statusAt time.Time
 }
 
-// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles "guard" and passes all
-// others to supervisor.Main. self is the part of the command line before args.
+// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles the subcommand "guard",
+// and passes the other subcommands to supervisor.Main. The parameter self is the part of the command line that comes before args.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -161,8 +161,8 @@ type podCache struct {
 	modTime time.Time
 }
 
-// mtimeGranularity is the minimum age of a modification time that the cache trusts. Two changes within this interval may have the
-// same timestamp.
+// mtimeGranularity allows for coarse file timestamps: two changes within this interval may get the same modification time. The
+// cache therefore relies on a modification time only if it is older than this.
 const mtimeGranularity = time.Second
 
 // list returns all pods. It rereads the records only if a pod directory was added, removed or recreated.
@@ -186,7 +186,7 @@ func (i *podCache) list() []pod {
 
 const podsDir = "pods"
 
-// readPods reads all pod records. complete is false if a record is unreadable, usually because the pod is still being created.
+// readPods reads all pod records. The second result is false if a record is unreadable, usually because the pod is still being created.
 func readPods() (pods []pod, complete bool) {
 	entries, err := os.ReadDir(podsDir)
 	if err != nil {
@@ -220,7 +220,8 @@ func liveSupervisors() (alive []supervisor.SupervisorRecord) {
 	return alive
 }
 
-// watch periodically enforces best-effort fences. It returns the exit status when the guard is stopped or no longer needed.
+// watch is the guard's main loop. It periodically calls enforce to kill expired pods. It returns the exit status when the guard
+// is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
@@ -245,8 +246,9 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce kills each pod with a best-effort fence if its deadline has passed or its supervisor has died. It kills the supervisors
-// of these pods first, which stops most processes. Only then does it start the slow search for the rest.
+// enforce checks the pods whose fence is best-effort, which means that the kernel does not enforce it. Such a pod is killed if
+// its deadline has passed or its supervisor has died. enforce first kills the supervisors of all these pods, which stops most
+// processes. The slow search for the remaining processes comes afterwards.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -279,7 +281,7 @@ func (s *server) relisten(addr string) error {
 		return err
 	case addr == s.listenAddr || (port == "0" || port == p) && (host == h || host == "" && net.ParseIP(h).IsUnspecified()):
 		return nil
-	case port == p: // a wildcard address conflicts with a specific one, so close the old listener first
+	case port == p: // two listeners on the same port can conflict, so close the old listener first
 		old.Close()
 		s.listen = nil
 		if err := s.listenLocked(addr); err != nil {
@@ -475,7 +477,8 @@ func (s *server) takeNumberLocked() error {
 // maxLine is the maximum length in bytes of a request or response on the Unix socket.
 const maxLine = 512
 
-// readLine reads one line without buffering, so that it cannot consume a following message that carries a file descriptor.
+// readLine reads one line, one byte at a time. A buffered read could consume the next message and lose the file descriptor
+// attached to it.
 func readLine(c io.Reader) (string, error) {
 	var b [maxLine]byte
 	for n := range b {

@@ -269,14 +269,15 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second)) // enough for a busy machine, but too short to serve the idle connections in turn
+	conn.SetDeadline(time.Now().Add(5 * time.Second)) // enough for a busy machine, but not for serving the connections one by one
 	got, err := io.ReadAll(conn)
 	if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 		t.Errorf("got %q, %v, %v", got, err, perr)
 	}
 }
 
-// This test cannot run in parallel. The test process acts as a supervisor, so it must not have other tests' fence pages open.
+// This test cannot run in parallel. The test process acts as a supervisor, and the new guard looks for the fence page among its
+// open files. The guard could otherwise find the page of another test.
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
 	changed := make(chan error, 8)
@@ -485,7 +486,7 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	if none := ensure(t, t.TempDir()); none.Info().Node != 0 {
 		t.Errorf("number %d without loopback", none.Info().Node)
 	}
-	stop(t, before) // free a lower number, which the other guard must not switch to
+	stop(t, before) // this frees a lower number, but the other guard must keep its own number
 	for number := b.Info().Node; ; {
 		stop(t, dir)
 		again := ensure(t, dir, loopback).Info().Node

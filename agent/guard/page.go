@@ -53,7 +53,7 @@ func pageOf(s supervisor.SupervisorRecord) int {
 		if err != nil {
 			continue
 		}
-		if s.Alive() && supervisor.CheckPage(fd) == nil { // checking Alive after the open rules out PID reuse
+		if s.Alive() && supervisor.CheckPage(fd) == nil { // Alive is checked after the open, in case the PID was reused
 			return fd
 		}
 		unix.Close(fd)

@@ -17,7 +17,7 @@ type Container struct {
 	// StartedAt must come from the same clock as the other times passed to the Tracker.
 	StartedAt time.Time
 	Running   bool
-	// Started enables liveness and readiness probes, and disables the startup probe.
+	// Started is true once the container has completed its startup. Liveness and readiness probes then run, and the startup probe stops.
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
@@ -46,8 +46,9 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 
 // SetContainer updates the container's state and reports whether the verdict changed.
 //
-// A new instance resets the counters, resumes a paused probe and gets the initial verdict of the probe kind (rules 5.2.4 and
-// 5.3). An adopted instance starts as unknown (11.2). A container that is not running counts as failed (5.2.6).
+// For a new container instance, it resets the counters, resumes a paused probe, and sets the initial verdict for this kind of
+// probe (rules 5.2.4 and 5.3). If the instance was started before the agent restarted, the initial verdict is unknown (11.2). If
+// the container is not running, the verdict is failure (5.2.6).
 func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if f.Instance != t.container.Instance {
@@ -90,8 +91,8 @@ func (t *Tracker) Open(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Enabled reports whether the container is running, the probe is not paused (rule 5.2.5), and the startup state allows this kind
-// of probe (5.2.9).
+// Enabled reports whether the probe is active. The container must be running, and the probe must not be paused (rule 5.2.5). A
+// startup probe is active only until the container has started, and the other probes only afterwards (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
@@ -99,11 +100,12 @@ func (t *Tracker) Enabled() bool {
 	return t.container.Started != (t.kind == spec.Startup)
 }
 
-// OpensAt returns the end of the initial delay.
+// OpensAt returns the time at which the probe's initial delay ends.
 func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
 
-// Observe records a result and reports whether the verdict changed. The verdict changes when consecutive equal results reach the
-// threshold (rules 5.2.11 to 5.2.13). After a liveness failure or any startup verdict, the probe pauses until the next instance.
+// Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
+// reaches the threshold (rules 5.2.11 to 5.2.13). A liveness probe pauses after a failing verdict, and a startup probe pauses
+// after any verdict. The pause lasts until the next container instance starts.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	if r == spec.ResultUnknown || t.paused {
 		return false // the result is discarded (rule 4.3)
@@ -130,10 +132,10 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 // Verdict returns the current verdict, or ResultUnknown if there is none yet.
 func (t *Tracker) Verdict() spec.Result { return t.verdict }
 
-// Since returns when the current verdict was reached.
+// Since returns the time at which the current verdict was reached.
 func (t *Tracker) Since() time.Time { return t.since }
 
-// RunLength returns the number of consecutive equal results.
+// RunLength returns how many times in a row the probe has had its latest result.
 func (t *Tracker) RunLength() int32 { return t.run }
 
 // Instance returns the ID of the newest instance.

@@ -21,18 +21,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The file has a one-page header followed by a ring of blocks. When all blocks are full, the oldest is overwritten.
+// The file has a one-page header followed by a ring of blocks. When all blocks are full, the oldest block is overwritten.
 //
-// Each block is self-contained: it defines the texts and probes that its attempts refer to. It starts with a sequence number and
-// a commit word, which contains the length and checksum of its records. The commit word is written last and atomically, so a
-// killed process loses at most one attempt. The checksum detects blocks torn by a machine crash.
+// Each block can be read alone, because it contains all texts and probes that its attempts refer to. A block starts with a
+// sequence number and a commit word. The commit word contains the length and checksum of the block's records. It is written last
+// and atomically, so a killed process loses at most one attempt. The checksum detects blocks that were only partly written when
+// the machine crashed.
 const (
 	fileVersion = 1
 	pageBytes   = 4 << 10
 	blockBytes  = 256 << 10
-	// blockHead is the size of the sequence number and the commit word.
+	// blockHead is the size in bytes of a block's header, which contains its sequence number, length and checksum.
 	blockHead = 16
-	// maxTexts limits the bytes of probe output in a block, so that output cannot crowd out the attempts.
+	// maxTexts limits the bytes of probe output in a block, so that enough space remains for the attempt records.
 	maxTexts = blockBytes / 4
 	// growBytes is how much disk space is allocated at a time.
 	growBytes = 4 << 20
@@ -47,13 +48,13 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Record types and sizes.
 const (
 	recordText    = 1 // uint16 length, then the text; texts are numbered from firstText
-	recordProbe   = 2 // uint32 text numbers of pod UID and container, then the kind; probes are numbered from 0
+	recordProbe   = 2 // pod UID and container (each a uint32 text number), then the kind; probes are numbered from 0
 	recordAttempt = 3
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
 	// durations (elapsed, CPU, lag), and one byte for outcome and result.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1
 	probeBytes   = 1 + 2*4 + 1
-	firstText    = 2 // 0 and 1 are noOutput and lostOutput
+	firstText    = 2 // the text numbers 0 and 1 are reserved for noOutput and lostOutput
 	// maxText limits the length of a text record.
 	maxText = MaxOutput
 )
@@ -69,7 +70,8 @@ type File struct {
 
 	mu sync.Mutex
 	f  *os.File
-	// data maps the file at its maximum size, but only the allocated blocks may be accessed. It is nil after Close.
+	// data is the memory mapping of the file. It covers the maximum file size, but only the allocated blocks may be accessed. It
+	// is nil after Close.
 	data         []byte
 	blocks       int
 	allocated    int
@@ -122,8 +124,8 @@ var (
 	errFault   = errors.New("I/O error on the mapped file")
 )
 
-// catchFault runs f, which accesses the mapping, and returns errFault on an I/O error. The kernel reports such errors with
-// SIGBUS, which would otherwise kill the process.
+// catchFault calls f, a function that accesses the memory-mapped file. It returns errFault if the access causes an I/O error. The
+// kernel reports such errors with SIGBUS, which would otherwise kill the process.
 func catchFault(f func()) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -210,7 +212,7 @@ func mapFile(f *os.File, path string, blocks int, log *slog.Logger) (*File, erro
 	return h, nil
 }
 
-// scan discards damaged blocks and starts a block after the newest one. It returns false if no block can be allocated.
+// scan discards the damaged blocks, and starts a new block after the newest valid block. It returns false if no block can be allocated.
 func (h *File) scan() bool {
 	damaged := 0
 	h.current = -1
@@ -303,7 +305,7 @@ func (h *File) publish(b []byte) {
 	atomic.StoreUint64((*uint64)(unsafe.Pointer(&b[8])), uint64(uint32(h.used))|uint64(h.sum)<<32)
 }
 
-// put appends p to block b. Readers see it after publish.
+// put appends the bytes p to the block b. Readers see them only after the next call of h.publish.
 func (h *File) put(b, p []byte) {
 	copy(b[blockHead+h.used:], p)
 	h.used += len(p)
@@ -363,8 +365,8 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text returns the number of s in the current block, adding a text record if necessary. It returns lostOutput for probe output
-// that would exceed maxTexts.
+// text returns the number that identifies the string s in the current block. It adds a text record if the block does not contain
+// s yet. If s is probe output and would exceed the block's limit maxTexts, it returns lostOutput instead.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -408,8 +410,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older finds the newest block before the given sequence number, or the newest of all if that number is 0. It returns the probe's
-// attempts in that block and the block's number. The number is 0 if there is no such block.
+// older finds the newest block whose sequence number is less than the given limit. A limit of 0 means no limit. It returns the
+// probe's attempts in that block, and the block's sequence number. The returned number is 0 if there is no such block.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

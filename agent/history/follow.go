@@ -7,10 +7,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// QueueSize limits the attempts that are queued for one follower. Beyond it, the oldest are dropped.
+// QueueSize limits the number of attempts that are queued for one Follow call. If the queue is full, its oldest attempt is dropped.
 const QueueSize = 256
 
-// follower is the state of one Follow call. History.mu guards waiting and dropped.
+// follower is the state of one Follow call. The mutex History.mu protects the fields waiting and dropped.
 type follower struct {
 	match   func(spec.ProbeID) bool
 	more    chan struct{}
@@ -18,9 +18,10 @@ type follower struct {
 	dropped uint64
 }
 
-// Follow passes batches of new attempts of the matching probes to the take callback, until ctx ends or the callback fails. The
-// first batch is empty and signals that the subscription is active. Each batch comes with the number of attempts that were
-// dropped because the callback was too slow. The match function must not block.
+// Follow streams new probe attempts until ctx ends or the callback take fails. The function match selects the probes, and must not block.
+//
+// The callback take receives the attempts in batches. The first batch is empty and signals that the subscription is active. Each
+// batch comes with the number of attempts that were dropped because the callback was too slow.
 func (h *History) Follow(
 	ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error,
 ) error {

@@ -16,7 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// whileFollowing runs f while following the probes of pod "u". Every callback except the first waits for gate.
+// whileFollowing runs f while a Follow call watches the probes of pod "u". After its first call, Follow's callback blocks until
+// it can receive from the channel gate.
 func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

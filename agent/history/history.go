@@ -15,12 +15,12 @@ const (
 	// RingSize is the number of attempts per probe that are kept in memory.
 	RingSize = 32
 	// MaxOutput limits the stored output of one attempt. MaxOutputs limits the total size of all distinct outputs in memory. Both
-	// are in bytes.
+	// limits are in bytes.
 	MaxOutput, MaxOutputs = 1 << 10, 16 << 20
 )
 
-// History stores probe attempts. It uses about 1 KiB of memory per probe until Forget, plus at most MaxOutputs. It is safe for
-// concurrent use.
+// History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for it. The outputs of all probes
+// use up to MaxOutputs bytes more. History is safe for concurrent use.
 type History struct {
 	mu        sync.Mutex
 	rings     map[spec.ProbeID]*ring
@@ -29,7 +29,7 @@ type History struct {
 	followers map[*follower]struct{}
 }
 
-// New returns a History that is backed by file. If file is nil, attempts are kept in memory only.
+// New returns a History that also writes all attempts to the given file. If the file is nil, attempts are kept in memory only.
 func New(file *File) *History {
 	return &History{
 		file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}, followers: map[*follower]struct{}{},
@@ -65,8 +65,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	h.notifyFollowersLocked(id, &a)
 }
 
-// Usage returns the total CPU time and number of a probe's attempts, including those no longer stored. It only counts attempts
-// whose CPU time was measured.
+// Usage returns the total CPU time of a probe's attempts, and the number of these attempts. It counts every attempt whose CPU
+// time was measured, even if the attempt is no longer stored.
 func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -76,8 +76,8 @@ func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	return 0, 0
 }
 
-// Last returns the last n attempts of a probe, oldest first. If memory has too few, it reads the file, which also covers earlier
-// agent runs.
+// Last returns the last n attempts of a probe, oldest first. If fewer than n attempts are in memory, it reads the history file.
+// The file also contains attempts from before the agent restarted.
 func (h *History) Last(id spec.ProbeID, n int) []spec.Attempt {
 	recent := h.recent(id, n)
 	if h.file == nil || len(recent) >= n {

@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// entry is the compact form of an attempt, with durations in microseconds and texts as numbers. It has no pointers for the
-// garbage collector to scan, since 10,000 probes need 320,000 entries.
+// entry is the compact form of an attempt. Durations are stored in microseconds, and strings are replaced with numbers. An entry
+// has no pointers, so the garbage collector does not scan it. This matters because 10,000 probes need 320,000 entries.
 type entry struct {
 	start          int64 // nanoseconds since 1970
 	took, cpu, lag uint32
@@ -37,11 +37,11 @@ func duration(us uint32) time.Duration {
 
 // ring is a ring buffer of one probe's latest attempts.
 type ring struct {
-	// entries grows to RingSize. After that, next is the index of the oldest entry.
+	// entries grows until its length is RingSize. From then on, the field next is the index of the oldest entry.
 	entries []entry
 	// instances lists the instance IDs that entries refer to, oldest first.
 	instances []string
-	// cpu is the total CPU time of all measured attempts, and measured is their number.
+	// cpu is the total CPU time of the attempts whose CPU time is known. The field measured counts these attempts.
 	cpu      time.Duration
 	measured uint32
 	next     uint8
@@ -57,7 +57,7 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add appends an entry and returns the output number of the entry that it overwrote, if any.
+// add appends an entry. If the ring is full, add overwrites the oldest entry and returns the number that identifies that entry's output.
 func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
@@ -77,7 +77,7 @@ func (r *ring) add(e entry, instance string) (evicted uint32) {
 	return evicted
 }
 
-// trim drops the instance IDs that are older than the oldest entry.
+// trim removes the old instance IDs that no entry refers to any more.
 func (r *ring) trim() {
 	unused := r.at(0).instance
 	if unused == 0 {
@@ -102,7 +102,8 @@ type slot struct {
 	uses int
 }
 
-// Output numbers below firstSlot are reserved for empty output and for output that was dropped.
+// Each stored output is identified by a number, starting at firstSlot. The two lower numbers mean that the output was empty or
+// was dropped.
 const (
 	noOutput, lostOutput uint32 = 0, 1
 	firstSlot            uint32 = 2

@@ -20,7 +20,8 @@ const (
 	// maxArchiveFiles and maxArchiveName limit the memory for an archive's table of contents.
 	maxArchiveFiles = 50_000
 	maxArchiveName  = 512
-	// maxArchiveLinks limits a chain of links. "docker save" uses one link for a repeated layer.
+	// maxArchiveLinks limits how many links are followed to open a file in an archive. "docker save" stores a repeated layer as a
+	// single link.
 	maxArchiveLinks = 8
 )
 
@@ -30,7 +31,7 @@ var errNotArchive = errors.New(`not an image archive: want the output of "docker
 type archive struct {
 	files map[string]unpack.Blob
 	links map[string]string
-	// dir is set for a directory. Its files are opened on demand.
+	// dir is set if the archive is a directory instead of a tar file. The files in the directory are opened on demand.
 	dir *os.Root
 }
 
@@ -81,7 +82,7 @@ func openDir(dir string) (a *archive, closeAll func(), err error) {
 	}, err
 }
 
-// open fails with fs.ErrNotExist for a missing file.
+// open returns the named file of the archive. It fails with fs.ErrNotExist if the file is missing.
 func (a *archive) open(name string) (unpack.Blob, error) {
 	name = path.Join("/", name)
 	for n := 0; n < maxArchiveLinks && a.links[name] != ""; n++ {
@@ -124,13 +125,13 @@ func (a *archive) decodeOptional(name string, v any) error {
 
 func blobPath(digest string) string { return "blobs/" + strings.Replace(digest, ":", "/", 1) }
 
-// Blob implements source.
+// Blob implements the source interface.
 func (a *archive) Blob(_ context.Context, digest string) (io.ReadCloser, error) {
 	blob, err := a.open(blobPath(digest))
 	return io.NopCloser(blob.Reader()), err
 }
 
-// Manifest implements source.
+// Manifest implements the source interface.
 func (a *archive) Manifest(ctx context.Context, digest string) (io.ReadCloser, error) {
 	return a.Blob(ctx, digest)
 }

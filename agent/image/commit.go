@@ -21,12 +21,12 @@ type naming struct {
 	ref registry.Reference
 	// digest is the digest of the top-level manifest, if there is one.
 	digest string
-	// key is the access key: the ID of the pull secret, or everyone.
+	// key determines who may use the name. It is the ID of the pull secret, or "*" for all pods.
 	key      string
 	imported bool
 }
 
-// changes returns the index entries to add or update so that this name refers to the image with the given ID.
+// changes returns the index entries that must be added or updated to make the name n refer to the image with the given ID.
 func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEntry {
 	changed := map[string]nameEntry{}
 	byDigest := n.ref.Repository() + "@" + n.digest

@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// smallDiskPercent is one percent of the small disk, in bytes.
+// smallDiskPercent is one percent of the size of the tmpfs that onSmallDisk creates, in bytes.
 const smallDiskPercent = 128 << 10
 
 // onSmallDisk runs a test in a new process, with a store on a tmpfs.
@@ -39,7 +39,7 @@ func sizedImage(t *testing.T, name string, percent int) v1.Image {
 	return imageOf(t, name+strings.Repeat("x", percent*smallDiskPercent))
 }
 
-// fillTo fills the small disk with a file outside the store.
+// fillTo writes a filler file, so that the given percentage of the test's disk is in use.
 func fillTo(s *Store, percent float64) {
 	filler := filepath.Join(s.cfg.Dir, "filler")
 	os.Remove(filler)

@@ -18,7 +18,8 @@ import (
 const (
 	// parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
 	parallelDownloads = 3
-	// Downloads are retried, so that one broken connection does not discard all other layers of a pull.
+	// A failed download is retried. Otherwise one broken connection would fail the pull and discard the layers that it has
+	// already downloaded.
 	downloadAttempts = 3
 	retryDelay       = 200 * time.Millisecond
 )
@@ -30,11 +31,11 @@ type downloadKey struct {
 	size   int64
 }
 
-// download fetches a blob once for all pulls that need it. The last pull that calls leaveDownload cancels the download and waits
-// for its goroutine.
+// download is the transfer of one blob. All pulls that need the blob share the download. When the last of these pulls calls
+// leaveDownload, that call cancels the download and waits for its goroutine to exit.
 type download struct {
 	key downloadKey
-	// session and keys belong to the pull that started the download.
+	// The fields session and keys come from the pull that started the download.
 	session  *registry.Session
 	keys     access
 	cancel   context.CancelFunc
@@ -42,7 +43,7 @@ type download struct {
 	// pulls counts the pulls that use the download. It is guarded by Store.mu.
 	pulls int
 
-	// done is closed when file and err are final.
+	// done is closed when the download has ended. The fields file and err do not change after that.
 	done chan struct{}
 	file *os.File
 	err  error
@@ -128,7 +129,7 @@ func (s *Store) leaveDownload(d *download) {
 // downloadQueue starts a pull's downloads in order, because the lowest layer is unpacked first.
 type downloadQueue struct {
 	slots chan struct{}
-	// lastStarted is closed when the newest entry has started.
+	// lastStarted is closed when the most recently queued download has started.
 	lastStarted chan struct{}
 }
 
@@ -138,8 +139,8 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add queues a function to run in a new goroutine as soon as a download slot is free. If ctx ends first, the function runs
-// without a slot.
+// add queues a function. The function runs in a new goroutine as soon as fewer than parallelDownloads functions are running. If
+// ctx ends first, the function runs immediately.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started

@@ -25,13 +25,15 @@ const maxArchiveImages = 1000
 
 var errUnnamed = errors.New(`an image in the archive has no name; save it by name, as in "docker save NAME:TAG"`)
 
-// Import implements container.Images. All pods may use imported images, and garbage collection keeps them. Images for other
-// platforms are skipped; it is an error if none remains. After an error, the images that were already complete stay.
+// Import implements container.Images. All pods may use imported images, and garbage collection does not delete them. Images for
+// other platforms are skipped. Import fails if it skips every image. After an error, the images that were already imported stay
+// in the store.
 func (s *Store) Import(ctx context.Context, r io.Reader) ([]container.Image, error) {
 	return s.importStream(ctx, r, "")
 }
 
-// importStream copies the archive to disk first, because its manifest may be the last file.
+// importStream imports the archive that it reads from r. It first copies the archive to disk, because the manifest may be the
+// last file in the stream.
 func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName string) ([]container.Image, error) {
 	plain, err := unpack.Decompress(r)
 	if err != nil {
@@ -53,7 +55,8 @@ func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName strin
 	return s.importArchive(ctx, a, defaultName)
 }
 
-// spool writes a stream to a file. If the disk fills, it deletes unused images and continues, because the stream can't be read again.
+// spool writes a stream to a file. If the disk fills up, it deletes unused images and continues writing. Starting over is not
+// possible, because the stream can be read only once.
 type spool struct {
 	ctx   context.Context
 	store *Store
@@ -94,7 +97,7 @@ func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 		}
 		unnamed[defaultName+":latest"] = archivedImage{saved: img}
 	}
-	// Current versions of Docker write both formats. The OCI index wins, because it has the digests.
+	// Current versions of Docker write both index.json (OCI) and manifest.json. Prefer index.json, because it contains the digests.
 	for _, d := range layout.Manifests {
 		name, refName := d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]
 		switch {
@@ -154,7 +157,8 @@ func (s *Store) importArchive(ctx context.Context, a *archive, defaultName strin
 	return images, nil
 }
 
-// resolve returns the image's metadata and the digest of its top-level manifest. A "docker save" archive has no manifest or blob digests.
+// resolve returns the image's metadata and the digest of its top-level manifest. The digest is empty for the "docker save"
+// format, which does not record the digests of manifests or blobs.
 func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, string, error) {
 	if img.entries != nil {
 		return (&resolver{source: a}).choose(ctx, img.entries)

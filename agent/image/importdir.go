@@ -22,10 +22,10 @@ const (
 	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
 	// symlink targets and subdirectories.
 	scanInterval = time.Second
-	// quietScans is the number of scans for which an invalid archive must stay unchanged before it is reported. The file may
-	// still be being copied.
+	// quietScans delays the error report for an invalid archive, because a copy to the file may still be in progress. The error
+	// is reported once the file has stayed unchanged for this number of scans.
 	quietScans = 3
-	// retryScans is the number of scans between attempts while the disk is full.
+	// retryScans is the number of directory scans to wait before retrying an import that failed because the disk was full.
 	retryScans = 60
 )
 
@@ -34,7 +34,7 @@ func (s *Store) importDir() string { return filepath.Join(s.cfg.Dir, "import") }
 // importFile tracks one version of an archive in the import directory.
 type importFile struct {
 	fingerprint string
-	// scans counts the earlier scans that saw this version.
+	// scans is the number of earlier directory scans that found the archive with this fingerprint.
 	scans int
 	err   error
 }
@@ -46,8 +46,8 @@ func (s *Store) watchImports(ctx context.Context) {
 	}
 }
 
-// scanImports loads new archives from the import directory once they are unchanged between two scans. For the first scan,
-// previous is nil and all new archives are loaded immediately. The result must be passed to the next scan.
+// scanImports scans the import directory. It loads each new archive that has not changed since the previous scan. The parameter
+// previous must be the result of the previous call. It is nil in the first call, which loads all new archives immediately.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
 	if err != nil {
@@ -101,7 +101,8 @@ func fingerprint(root string) string {
 		root = target
 	}
 	var files, bytes, changed int64
-	_ = filepath.Walk(root, func(_ string, info fs.FileInfo, err error) error { // the import reports unreadable files
+	// errors are ignored here, and reported when the archive is imported
+	_ = filepath.Walk(root, func(_ string, info fs.FileInfo, err error) error {
 		if err == nil {
 			bytes, changed = bytes+info.Size(), max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())
 		}

@@ -19,16 +19,17 @@ import (
 
 const (
 	indexVersion = 1
-	// serialBase is the number base of layer names. It allows two billion names within the 6 characters that container.Layers permits.
+	// serialBase is the base in which serial numbers are written to form layer names. container.Layers limits a name to 6
+	// characters, which in base 36 gives two billion names.
 	serialBase = 36
 )
 
 // index is the content of index.json.
 type index struct {
 	Version int
-	// Serial is the last number used as a name in layers/.
+	// Serial is the last serial number that was used to name a file or directory in layers/.
 	Serial int64
-	// Images are keyed by ID, and Names by full reference.
+	// The map Images is keyed by image ID. The map Names is keyed by full image reference.
 	Images map[string]*record
 	Names  map[string]nameEntry
 	// Imports stores the fingerprint of each archive that was loaded from the import directory.
@@ -50,7 +51,8 @@ type record struct {
 // nameEntry records which image a tag or digest refers to.
 type nameEntry struct {
 	ID string
-	// Digest is the full reference by digest. It is empty for an archive without manifests.
+	// Digest is the image's full reference in the form REPOSITORY@DIGEST. It is empty if the image came from an archive without
+	// manifests.
 	Digest string
 	Access access
 	// Imported protects the image from garbage collection.
@@ -106,7 +108,8 @@ func (s *Store) dropLocked(id string) {
 	s.dirty = true
 }
 
-// update changes a copy of the index's maps and writes it. Readers see the change only after it is durable. The caller holds writeMu.
+// update applies a change to a copy of the index, and writes the copy to disk. Readers see the change only after the write is
+// durable. The caller must hold writeMu.
 func (s *Store) update(change func(*index)) error {
 	s.mu.Lock()
 	next := s.index

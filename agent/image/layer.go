@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/dirtree"
 )
 
-// layer is an unpacked image layer in layers/. It is identified by its chain ID, which also covers the lower layers, because they
-// affect its content. Store.mu guards the fields.
+// layer is an unpacked image layer in the directory layers/. Its unpacked content depends on the layers below it. It is therefore
+// identified by its chain ID, a hash of this layer and all lower layers. Store.mu protects the fields.
 type layer struct {
 	ChainID string
 	// Name and SizeBytes are set once, when the layer is unpacked. Access is empty until then.
@@ -55,14 +55,15 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// Unlike the OCI specification, hash the lowest layer's ID too. Otherwise a crafted diff ID could equal the ID of a longer chain.
+		// Hash the ID of the lowest layer too, although the OCI specification does not. Otherwise an attacker could choose a
+		// layer ID (diff ID) that equals the chain ID of several other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
 	return layers
 }
 
-// release drops a reference to each layer and deletes the unused ones.
+// release drops one reference to each layer. It deletes the layers that have no references left.
 func (s *Store) release(layers []*layer) (freedBytes int64) {
 	var unused []string
 	s.mu.Lock()
@@ -87,8 +88,9 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last layer of a chain, and adds keys to the layer's access list. If the layer exists but keys give no
-// access to it, the blob is unpacked only to verify its content, and the copy is discarded.
+// unpackTop unpacks the last layer in the list chain, and adds the given keys to that layer's access list. The layer may already
+// be stored but not be accessible with these keys. In that case the blob is unpacked only to verify its content, and the new copy
+// is discarded.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {
@@ -128,7 +130,7 @@ func (s *Store) tempFile() (*os.File, error) {
 	return f, err
 }
 
-// deleteFiles deletes entries of layers/. If that fails, they are deleted when the agent next starts.
+// deleteFiles deletes the named files and directories in layers/. If a deletion fails, the agent tries again at its next start.
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
 		if err := dirtree.RemoveAll(s.path(name)); err != nil {

@@ -23,7 +23,7 @@ import (
 
 func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(data, nil) }
 
-// The expected trees follow layer.md of the OCI image specification, and docs/images.md for cases that it does not specify.
+// The expected files follow layer.md of the OCI image specification. Cases that the specification does not cover follow docs/images.md.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 	t.Parallel()
 	const gone = ""

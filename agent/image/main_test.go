@@ -36,7 +36,8 @@ func self(t testing.TB, role string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// mayMount gives a process a private mount namespace. It keeps its user ID.
+// mayMount returns process attributes that let a child process mount file systems in a private mount namespace. The child keeps
+// its user ID.
 func mayMount() *syscall.SysProcAttr {
 	if os.Geteuid() == 0 {
 		return &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
@@ -115,7 +116,7 @@ func printTree(lower, empty string) {
 	json.NewEncoder(os.Stdout).Encode(files)
 }
 
-// churn pulls and removes an image until it is killed.
+// churn pulls and removes an image in a loop, until the process is killed.
 func churn(dir, ref string) {
 	s := must(New(Config{Dir: dir}))
 	fmt.Println("started")

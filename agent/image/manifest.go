@@ -33,7 +33,8 @@ var (
 	errPlatform      = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
 )
 
-// source is a registry or an archive. The caller must verify the content that it returns.
+// source provides manifests and blobs from a registry or an archive. The returned content is not verified, so the caller must
+// check its digest.
 type source interface {
 	Manifest(ctx context.Context, version string) (io.ReadCloser, error)
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
@@ -61,7 +62,7 @@ type resolver struct {
 	reads  int
 }
 
-// resolve returns the image with that tag or digest, and the digest of its top manifest.
+// resolve returns an image's metadata and the digest of its top-level manifest. The parameter version is the image's tag or digest.
 func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata, digest string, err error) {
 	if r.reads++; r.reads > maxManifests {
 		return nil, "", fmt.Errorf("no image in the first %d manifests of the index", maxManifests)
@@ -114,7 +115,7 @@ func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metada
 	return nil, "", mismatch
 }
 
-// isImage reports whether an entry of an index is an image or another index. Attestations and signatures are not.
+// isImage reports whether an entry of an index is an image or another index. It returns false for attestations and signatures.
 func isImage(d v1.Descriptor) bool {
 	return (d.MediaType.IsImage() || d.MediaType.IsIndex()) && (d.ArtifactType == "" || isConfigType(d.ArtifactType)) &&
 		d.Annotations["vnd.docker.reference.type"] == "" && (d.Platform == nil || d.Platform.OS != "unknown")
@@ -184,7 +185,8 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	return meta, nil
 }
 
-// fetchDocument reads a manifest or a configuration. It verifies the content if version is a digest.
+// fetchDocument reads a manifest or an image configuration. The parameter version is a tag or a digest. If it is a digest,
+// fetchDocument checks that the content matches it.
 func fetchDocument(ctx context.Context, open func(context.Context, string) (io.ReadCloser, error), version string) ([]byte, error) {
 	algorithm, _, isDigest := strings.Cut(version, ":")
 	if isDigest && algorithm != "sha256" {

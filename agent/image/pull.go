@@ -15,8 +15,8 @@ import (
 // progressInterval is the time between progress reports during a download.
 const progressInterval = 250 * time.Millisecond
 
-// Pull implements container.Images. It calls progress from the caller's goroutine, and only if layers are missing. Errors don't
-// repeat the image's name.
+// Pull implements container.Images. The callback progress runs on the caller's goroutine, and is called only if layers must be
+// downloaded. Error messages do not include the image's name.
 func (s *Store) Pull(
 	ctx context.Context, name string, auth []container.DockerConfig, progress func(container.PullProgress),
 ) (img container.Image, err error) {
@@ -47,7 +47,7 @@ type pull struct {
 	keys access
 
 	meta *metadata
-	// downloads has an entry per layer: nil if the layer needs no download, or is done.
+	// downloads has one entry per layer. An entry is nil if the layer needs no download or has already been unpacked.
 	downloads []*download
 	queue     downloadQueue
 	// finished is the pull's progress, excluding downloads that are still running.
@@ -91,11 +91,12 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// heldKeys returns the access keys that let this pull reuse stored layers. They include the repository, because the registry has
-// just granted access to it.
+// heldKeys returns the access keys that let this pull reuse stored layers. The repository's name is one of the keys, because the
+// registry has just allowed this pull to read the repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
-// startDownloads starts or joins the downloads of the missing layers, and returns their positions.
+// startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes
+// of the missing layers.
 func (p *pull) startDownloads(layers []*layer) (missing []int) {
 	p.store.mu.Lock()
 	defer p.store.mu.Unlock()
@@ -114,7 +115,7 @@ func (p *pull) startDownloads(layers []*layer) (missing []int) {
 	return missing
 }
 
-// fetchTop waits for the download of the last layer of a chain, and unpacks it.
+// fetchTop waits until the last of the given layers has been downloaded, and then unpacks that layer.
 func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 	s, i := p.store, len(chain)-1
 	blob, diffID := p.meta.blobs[i], p.meta.diffIDs[i]

@@ -39,7 +39,7 @@ func indexOf(entries ...mutate.IndexAddendum) v1.ImageIndex {
 	return mutate.AppendManifests(empty.Index, entries...)
 }
 
-// answer makes the registry send body for the paths that end in suffix.
+// answer makes the registry respond with the given body to every request whose path has the given suffix.
 func answer(reg *imagetest.Registry, suffix string, body []byte) {
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {
 		if !strings.HasSuffix(r.URL.Path, suffix) {
@@ -50,7 +50,7 @@ func answer(reg *imagetest.Registry, suffix string, body []byte) {
 	})
 }
 
-// mislabelled is a layer that reports the diff ID of another layer.
+// mislabelled is a layer that reports the content digest (diff ID) of another layer.
 type mislabelled struct {
 	v1.Layer
 	other v1.Layer
@@ -197,7 +197,7 @@ func startPull(ctx context.Context, s *Store, ref string) <-chan error {
 	return result
 }
 
-// delay blocks registry requests whose path ends in suffix. Calling resume passes them on to the handler.
+// delay blocks the registry requests whose path has the given suffix. The returned function lets them continue to the handler.
 func delay(reg *imagetest.Registry, suffix string, handler http.Handler) (resume func()) {
 	gate := make(chan struct{})
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {

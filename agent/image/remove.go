@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// Garbage collection starts above highPercent of disk use and stops at lowPercent, like the kubelet's.
+	// Garbage collection starts when the disk usage exceeds highPercent, and stops when the usage has fallen to lowPercent. The
+	// kubelet does the same.
 	highPercent, lowPercent = 85, 80
 	collectInterval         = 30 * time.Second
 	// minUnused is how long an image must be unused before garbage collection may delete it. This protects the image between a
@@ -67,7 +68,8 @@ func (s *Store) removeName(name string) (*record, error) {
 	return rec, nil
 }
 
-// lookupLocked finds an image by a reference or an unambiguous ID. fullName is empty for an ID.
+// lookupLocked finds an image by its reference or by a unique prefix of its ID. If the image was found by ID, the result fullName
+// is empty.
 func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	ref, err := registry.ParseReference(name)
 	if err != nil {
@@ -89,8 +91,8 @@ func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	return matches[0], "", nil
 }
 
-// deleteImage deletes the files of a dropped image. It deletes the configuration first, so that half-deleted layers are never
-// used after a crash.
+// deleteImage deletes the files of an image that was removed from the index. It deletes the configuration file first. After a
+// crash, an image without that file is ignored, so its half-deleted layers are never used.
 func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	if err := os.Remove(s.path(rec.ConfigFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
@@ -102,7 +104,8 @@ func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	return s.release(rec.Layers), nil
 }
 
-// diskUse returns the used share of the store's file system and its free space. Both are 0 if they are unknown.
+// diskUse returns the percentage of the store's file system that is in use, and the number of free bytes. Both results are 0 if
+// they are unknown.
 func (s *Store) diskUse() (percent float64, freeBytes int64) {
 	space, err := datadir.SpaceOf(s.layersDir)
 	if err != nil || space.Bytes == 0 {
@@ -117,7 +120,7 @@ func (s *Store) collectIfFull() {
 	}
 }
 
-// collect deletes unused images until the disk use is at most targetPercent, and reports whether it deleted any.
+// collect deletes unused images until the disk usage is at most targetPercent. It reports whether it deleted any image.
 func (s *Store) collect(targetPercent float64) bool {
 	var images, freedBytes int64
 	for percent, _ := s.diskUse(); percent > targetPercent; percent, _ = s.diskUse() {
@@ -163,8 +166,8 @@ func (s *Store) dropLeastRecentlyUsed() *record {
 	return rec
 }
 
-// withSpace calls write. If the disk is full, it deletes unused images and retries once. It deletes all of them, because the size
-// of an image is unknown until it is unpacked.
+// withSpace calls the given function. If the function fails because the disk is full, withSpace deletes all unused images and
+// retries once. It cannot free just enough space, because the size of an image is unknown until the image is unpacked.
 func (s *Store) withSpace(write func() error) error {
 	s.deleteLeftovers()
 	err := write()

@@ -34,9 +34,11 @@ import (
 type Config struct {
 	// Dir is the store's directory. It is created with mode 0700. Only one Store may use it at a time.
 	Dir string
-	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is Docker's config.json, for all pods.
+	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is the path of a Docker config.json,
+	// whose credentials are used for all pods.
 	RegistryConfig, RegistryAuth string
-	// InsecureRegistries may use plain HTTP or any certificate. An entry is HOST:PORT, or HOST for all ports.
+	// InsecureRegistries lists the registries that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just
+	// HOST to allow all ports.
 	InsecureRegistries []string
 	Log                *slog.Logger
 	// Event receives node events about the import directory and garbage collection. It must not block.
@@ -49,8 +51,8 @@ type Store struct {
 	layersDir string
 	registry  *registry.Client
 	changes   chan struct{}
-	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only its first call has an effect. It can be
-	// slow, so Run calls it instead of New.
+	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
+	// slow, so it is called from Run and not from New.
 	deleteLeftovers func()
 
 	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
@@ -61,7 +63,7 @@ type Store struct {
 	index index
 	// dirty means that the index has changes that are not in its file.
 	dirty bool
-	// layers has the layers of stored images and of running pulls, by chain ID.
+	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
 	layers    map[string]*layer
 	downloads map[downloadKey][]*download
 }
@@ -98,8 +100,8 @@ func New(cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// Run loads the import directory and collects garbage until ctx ends. The other methods work without it. Acquire the images of
-// running containers first.
+// Run imports the archives in the import directory and collects garbage, until ctx ends. The other methods work even if Run is
+// not called. Before calling Run, call Acquire for the images of running containers, so that they are not deleted.
 func (s *Store) Run(ctx context.Context) error {
 	s.deleteLeftovers()
 	var wg sync.WaitGroup
@@ -119,7 +121,7 @@ func (s *Store) Run(ctx context.Context) error {
 	}
 }
 
-// Find implements container.Images. It counts as a use of the image.
+// Find implements container.Images. It updates the time at which the image was last used.
 func (s *Store) Find(_ context.Context, name string, auth []container.DockerConfig) (container.Image, error) {
 	ref, err := registry.ParseReference(name)
 	if err != nil {
@@ -138,7 +140,7 @@ func (s *Store) find(ref registry.Reference, secretIDs []string) (container.Imag
 	return s.useLocked(entry)
 }
 
-// useLocked records a use of an image and returns it with its configuration.
+// useLocked updates the time at which an image was last used. It returns the image, including its configuration.
 func (s *Store) useLocked(entry nameEntry) (container.Image, error) {
 	rec := s.index.Images[entry.ID]
 	s.touchLocked(rec)
@@ -190,8 +192,8 @@ func (s *Store) List(context.Context) ([]container.Image, error) {
 	return images, nil
 }
 
-// Acquire returns the layers of the image with that ID, and protects it from removal until release is called. It fails with
-// container.ErrNotFound. The protection ends with the process.
+// Acquire returns the layers of the image with the given ID. The image cannot be removed until the returned function is called or
+// this process exits. Acquire fails with container.ErrNotFound if the image is missing.
 func (s *Store) Acquire(id string) (layers container.Layers, release func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -212,5 +214,5 @@ func (s *Store) Acquire(id string) (layers container.Layers, release func(), err
 // Changes implements container.Images.
 func (s *Store) Changes() <-chan struct{} { return s.changes }
 
-// path returns the path of an entry of layers/.
+// path returns the full path of the named file in the directory layers/.
 func (s *Store) path(name string) string { return filepath.Join(s.layersDir, name) }

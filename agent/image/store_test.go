@@ -65,7 +65,7 @@ func pullImage(t testing.TB, s *Store, ref string, auth ...container.DockerConfi
 	return img
 }
 
-// imageOf returns an image with one layer per text. Each has the text in the file /f.
+// imageOf returns an image with one layer for each text. Each layer stores its text in the file /f.
 func imageOf(t testing.TB, texts ...string) v1.Image {
 	var layers []v1.Layer
 	for _, text := range texts {

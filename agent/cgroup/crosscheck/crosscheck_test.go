@@ -20,7 +20,7 @@ import (
 
 var limits = cgroup.Limits{MilliCPU: 1500, CPURequest: 250, MemoryBytes: 64 << 20, PIDs: 77}
 
-// version1 returns the path of a mountinfo file without cgroup v2, which agent/cgroup would prefer for CPU accounting.
+// version1 writes a mountinfo file that omits cgroup v2, and returns its path. This forces agent/cgroup to use v1 for CPU accounting.
 func version1(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Behaviour scripts a fake container. With the zero value, the container runs until it is stopped and then exits immediately with
-// code 143.
+// Behaviour describes what a fake container does. With the zero value, the container runs until it is stopped, and then exits
+// immediately with code 143.
 type Behaviour struct {
 	// StartErr makes StartContainer fail. It should wrap an error from package container.
 	StartErr error
@@ -30,7 +30,7 @@ type Behaviour struct {
 	ExitCode int32
 	// TermTakes is how long the container takes to exit after SIGTERM. If it is negative, SIGTERM is ignored.
 	TermTakes time.Duration
-	// TermCode is the exit code after SIGTERM. Zero means 143, unless TermClean is set.
+	// TermCode is the exit code after SIGTERM. If it is zero, the container exits with 143, or with 0 if TermClean is true.
 	TermCode  int32
 	TermClean bool
 	// Command, if set, is called as the container's command and returns its exit code. It overrides RunFor.
@@ -75,7 +75,7 @@ type Fake struct {
 type fakePod struct {
 	container.Pod
 	cfg    container.PodConfig
-	files  map[string]map[string]string // by volume and path
+	files  map[string]map[string]string // file contents, keyed by volume name and then by path
 	newest map[string]*fakeContainer
 }
 

@@ -119,7 +119,7 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 	return 0, ctx.Err()
 }
 
-// succeedsIf returns a behaviour that calls f, and exits with 0 if f returns true.
+// succeedsIf returns the behaviour of a container that calls f. The container exits with 0 if f returns true, and with 1 otherwise.
 func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
 	return containertest.Behaviour{Command: func(in *containertest.Inside) int32 {
 		if f(in) {

@@ -651,7 +651,7 @@ func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Us
 	return u
 }
 
-// until polls a container's usage until wanted returns true.
+// until polls a container's usage. It returns the first sample for which the callback wanted returns true.
 func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(container.Usage) bool) container.Usage {
 	t.Helper()
 	for {
@@ -690,7 +690,7 @@ func usageOfExec(t *testing.T, s *suite) {
 	if err != nil || r.ExitCode != 0 || r.CPU < 100*time.Millisecond {
 		t.Fatalf("exec %+v, %v; want at least 100ms of CPU time", r, err)
 	}
-	const tick = 10 * time.Millisecond // user time and system time can each be one tick short
+	const tick = 10 * time.Millisecond // user time and system time can each be rounded down by up to one clock tick
 	s.until(t, c.ID, func(u container.Usage) bool { return u.CPU-before.CPU >= r.CPU-2*tick })
 }
 

@@ -24,7 +24,7 @@ func (s *suite) info(t *testing.T) container.Info {
 	return info
 }
 
-// ensure creates a pod from a copy of podCfg that f has modified.
+// ensure copies podCfg, lets the callback f modify the copy, and creates a pod from the result.
 func (s *suite) ensure(f func(*container.PodConfig)) error {
 	cfg := podCfg
 	f(&cfg)
@@ -80,7 +80,7 @@ func hostName(t *testing.T, s *suite) {
 
 func volumesAreShared(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
-		return // VolumesAreMeasured checks that volumes are refused
+		return // the test VolumesAreMeasured covers this case
 	}
 	s.mustEnsure(t, withVolume)
 	in := mounted(container.Mount{Volume: "v"})
@@ -199,7 +199,7 @@ func rootOnlyFeatures(t *testing.T, s *suite) {
 
 func sharedPIDs(t *testing.T, s *suite) {
 	if s.info(t).Isolation != "full" {
-		return // RootOnlyFeaturesAreUnsupportedOtherwise checks the error
+		return // the test RootOnlyFeaturesAreUnsupportedOtherwise covers this case
 	}
 	sees := func(shared bool) int {
 		s.mustEnsure(t, func(c *container.PodConfig) { c.SharePID = shared })

@@ -31,7 +31,8 @@ func ownCPU() time.Duration {
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
 }
 
-// BenchmarkExec measures the CPU overhead of an exec in the agent, and in the supervisor and the init.
+// BenchmarkExec measures the CPU overhead of an exec. It reports the agent's overhead separately from the overhead of the
+// supervisor and the container's init process.
 func BenchmarkExec(b *testing.B) {
 	bench := newFixture(b)
 	c := bench.sh("sleep 3600")

@@ -16,7 +16,7 @@ import (
 // cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.
 const cgroupRemoveTimeout = 2 * time.Second
 
-// enforceable returns l without the limits whose cgroup controller is unavailable.
+// enforceable returns a copy of the limits. In the copy, a limit is zero if its cgroup controller is unavailable.
 func (r *Runtime) enforceable(l container.Limits) cgroup.Limits {
 	out := cgroup.Limits(l)
 	for controller, value := range map[string]*int64{cgroup.CPU: &out.MilliCPU, cgroup.Memory: &out.MemoryBytes, cgroup.PIDs: &out.PIDs} {
@@ -83,8 +83,8 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	return all
 }
 
-// agentCgroups returns the agent's cgroup v1 directories by controller. Containers inherit these for controllers that muster does
-// not manage.
+// agentCgroups maps each cgroup v1 controller to the directory of the agent's own cgroup. If muster does not manage a controller,
+// containers stay in the agent's cgroup for that controller.
 var agentCgroups = sync.OnceValue(func() map[string]string {
 	text, _ := os.ReadFile("/proc/self/cgroup")
 	dirs := map[string]string{}
@@ -98,8 +98,9 @@ var agentCgroups = sync.OnceValue(func() map[string]string {
 	return dirs
 })
 
-// liftCPULimits removes the CPU limits of the pod and the named containers, or of all containers if none is named. A throttled
-// process can otherwise take a long time to exit after SIGKILL. A container's limit is restored at its next start.
+// liftCPULimits removes the CPU limits of the pod and of the named containers. If no names are given, it does this for all
+// containers. The reason is that a throttled process can take a long time to exit after SIGKILL. A container's limit is restored
+// at its next start.
 func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 	if !r.usesCgroups() {
 		return

@@ -94,7 +94,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the pod's volumes are owned by the mapped fsGroup
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the volumes belong to the host ID that fsGroup maps to
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}
@@ -128,8 +128,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. Under a non-root agent this is true only for images,
-// whose root user has capabilities inside its user namespace.
+// givesCapabilities reports whether the container can have capabilities. If the agent is not root, only a container with an image
+// can have them. The root user of such a container has capabilities inside its user namespace.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
@@ -274,7 +274,8 @@ func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.
 	return p.client.Attach(ctx, name, instance)
 }
 
-// releaseConn returns a connection to the idle pool. The first connection of a new instance evicts those of older instances.
+// releaseConn returns a connection to the pool of idle connections. When it sees a new instance of a container, it closes the
+// idle connections to the older instances.
 func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
 	key := name + "_" + instance
 	p.mu.Lock()

@@ -77,8 +77,8 @@ func connectError(err error) error {
 	return fmt.Errorf("%w: %w", container.ErrCannotConnect, err)
 }
 
-// dialInside opens a TCP connection in another network namespace. It relies on DialTCP creating the socket on the calling
-// goroutine, which it does because there is no name to resolve and only one address to try.
+// dialInside opens a TCP connection in another network namespace. This works only if DialTCP creates the socket on the calling
+// goroutine. DialTCP does so here, because it has no name to resolve and only one address to try.
 func dialInside(ctx context.Context, ns netns.NsHandle, host string, port int) (conn *net.TCPConn, err error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() || port != int(uint16(port)) {

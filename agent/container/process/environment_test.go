@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// The tests in this file check the comparison with runc in docs/pods.md.
+// docs/pods.md compares muster's containers with those of runc. The tests in this file check the claims in that comparison.
 
 func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *fixture)) {
 	t.Parallel()

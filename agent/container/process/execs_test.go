@@ -29,7 +29,7 @@ func podProcesses(t *testing.T, uid string) (living, zombies []string) {
 			living = append(living, string(bytes.ReplaceAll(cmd, []byte{0}, []byte{' '})))
 			continue
 		}
-		// A zombie has no environment, so check its parent's.
+		// A zombie has no environment, so check the environment of its parent.
 		stat, _ := os.ReadFile(d + "/stat")
 		_, rest, _ := strings.Cut(string(stat), ") ")
 		if f := strings.Fields(rest); len(f) > 1 && f[0] == "Z" {
@@ -59,7 +59,7 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")
 	})
-	b.exec(main.ID, "true") // start the exec server, so that the baseline includes it
+	b.exec(main.ID, "true") // start the exec server before counting the processes
 	before := living()
 	ctx := t.Context()
 	kinds := []struct {

@@ -24,7 +24,7 @@ const killLead = fence.KillLead
 // longLease is long enough for a test's setup, even if the machine stalls for several seconds.
 const longLease = 8 * time.Second
 
-// fenced returns a fixture with a guard. Its pod has fence slot 3, and a lease that expires after the given duration.
+// fenced returns a fixture with a guard. The fixture's pod uses entry 3 of the fence page. Its lease expires after the given duration.
 func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*fixture, *guard.Client) {
 	t.Helper()
 	dir := t.TempDir()
@@ -119,7 +119,8 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 	b.until("the process to be suspended", func() bool { return sup.Stopped() })
 	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // no effect, because a suspended supervisor cannot rearm its timer
 	b.until("the pod's death", func() bool { return b.listedPod().Dead })
-	// No write may happen after the deadline. The check for an early kill is loose, because the writers may have been stalled.
+	// No write may happen after the deadline. The last write should not be much earlier either. That second check has a wide
+	// margin, because a busy machine may stall the writers.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {
@@ -276,7 +277,8 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.sh("exec sleep 3600")
-	// The supervisor will not poll the page for another half hour, so the start itself must check the new deadline.
+	// The supervisor will not poll the fence page for another half hour. It must therefore read the new deadline when it starts a
+	// container.
 	g.Page().SetDeadline(3, supervisor.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {

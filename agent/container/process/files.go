@@ -32,7 +32,8 @@ func (r *Runtime) volumeDir(p *pod, name string) string {
 // etcFiles lists the files in /etc that are generated for each pod.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts returns the mounts for etcFiles. For a host command it skips files that the host lacks.
+// etcMounts returns the mounts for the files in etcFiles. If the container has no image, a file is mounted only if it also exists
+// in the host's /etc.
 func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
@@ -42,16 +43,16 @@ func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	return all
 }
 
-// Each pod has a private /dev/shm of the same size as under containerd. Its contents count towards the containers' memory usage.
+// Each pod has a private /dev/shm. Its size is the same as in containerd. Its contents count towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
 	shmSize = 64 << 20
 )
 
-// shmMount returns the mount for /dev/shm, if one is needed. It prefers the pod's private /dev/shm. The fallback is the host's
-// /dev/shm, which a container with an image gets only with hostIPC. A host command gets no mount that would hide the data
-// directory.
+// shmMount returns the mount for /dev/shm, or nil if no mount is needed. It uses the pod's private /dev/shm if that exists, and
+// otherwise the host's /dev/shm. A container with an image gets the host's /dev/shm only if hostIPC is set. For a host command,
+// the mount is omitted if it would hide the data directory.
 func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
@@ -128,8 +129,8 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	return nil
 }
 
-// createPodDir creates the pod's directory and its contents. The pod record is written last. A restarted agent removes
-// directories without a record, so the other writes need not be atomic.
+// createPodDir creates the pod's directory and its contents. It writes the pod record last. The earlier writes need not be
+// atomic, because after a crash the agent removes every pod directory that has no record.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err

@@ -15,8 +15,8 @@ import (
 // ImageStore is an image store whose layers the runtime can mount.
 type ImageStore interface {
 	container.Images
-	// Acquire returns the layers of the image with that ID, and protects it from removal until release is called. It fails with
-	// container.ErrNotFound.
+	// Acquire returns the layers of the image with the given ID. The image cannot be removed until the returned function is
+	// called. Acquire fails with container.ErrNotFound if the image is missing.
 	Acquire(id string) (layers container.Layers, release func(), err error)
 }
 
@@ -35,7 +35,7 @@ func (r *Runtime) needsUserNamespaces() bool {
 	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull
 }
 
-// tryImages tests whether this machine can run images. It returns the reason if not, and "" otherwise.
+// tryImages tests whether this machine can run images. It returns "" if the machine can. Otherwise it returns an explanation.
 func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	switch {
 	case r.cfg.Images == nil:
@@ -105,7 +105,7 @@ func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
 	return layers, nil
 }
 
-// acquireImages protects the images of a pod that an earlier agent has started.
+// acquireImages prevents the removal of a pod's images. It is used for pods that an earlier agent process started.
 func (r *Runtime) acquireImages(p *pod) {
 	if r.cfg.Images == nil {
 		return

@@ -41,7 +41,7 @@ func load(t *testing.T, store container.Images, img v1.Image) string {
 	return loaded[0].ID
 }
 
-// needsImages skips the test on a machine that runs no images, except in CI.
+// needsImages skips the test if the machine cannot run images. In CI, it fails the test instead.
 func needsImages(t *testing.T, r container.Runtime) {
 	t.Helper()
 	if info, _ := r.Info(t.Context()); info.NoImages != "" && os.Getenv("CI") == "true" {
@@ -74,7 +74,7 @@ func (b *fixture) expect(script, want string, change ...func(*container.Containe
 	}
 }
 
-// inImage runs every container of a runtime in an image.
+// inImage wraps a runtime so that every container uses the image with the given ID.
 type inImage struct {
 	container.Runtime
 	id string
@@ -110,7 +110,8 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 					shape(c)
 				}
 			})
-			// These attempts are harmless if they succeed. The device is /dev/zero, and the sysctl affects only the pod.
+			// These commands should fail, but they do no harm if they succeed. The device is /dev/zero, and the sysctl affects
+			// only the pod.
 			b.expect(`for d in / /dev /dev/shm /v $MUSTER_POD_DIR; do may "mknod $d/z c 1 5 && head -c 1 $d/z"; done; find /dev -type b`,
 				"no no no no no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}} })
 			b.expect(`may 'echo x > /proc/sys/kernel/domainname'; may cat /proc/sys/kernel/domainname`, "no yes")
@@ -288,7 +289,8 @@ func TestWhiteoutsAndOpaqueDirectoriesHideLowerLayers(t *testing.T) {
 	b.expect("cd /d; rm -r opaque kept && mkdir opaque tree && find opaque tree; may stat kept", "opaque tree no")
 }
 
-// manyLayers pads every image to the overlayfs limit of 500 layers, using names of the maximum length.
+// manyLayers is an image store that adds empty layers until each image has 500, the limit of overlayfs. The names of the added
+// layers have the maximum length.
 type manyLayers struct{ process.ImageStore }
 
 func (s manyLayers) Acquire(id string) (container.Layers, func(), error) {

@@ -39,7 +39,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	failed, fail := context.WithCancelCause(ctx) // a failed write of the output kills the command
+	failed, fail := context.WithCancelCause(ctx) // cancelled to kill the command if its output cannot be written
 	defer fail(nil)
 	reply, err := conn.Interact(failed, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
@@ -111,8 +111,9 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal opens a pseudo-terminal through the device ptmx below root. resolve contains flags for openat2(2). If a container has
-// replaced the device with another file, the ioctls fail.
+// terminal opens a pseudo-terminal. The parameter ptmx is the path of the terminal device, relative to the directory root. The
+// parameter resolve contains flags for openat2(2). If a container has replaced the device with another file, the ioctl calls
+// fail.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -154,8 +155,8 @@ func (s *streams) resize(size container.TerminalSize) {
 	})
 }
 
-// copy starts copying the streams after their descriptors were sent to the exec server. It first closes the local copies of those
-// descriptors, which would prevent EOF.
+// copy starts the goroutines that copy the streams. Call it after the command's file descriptors were sent to the exec server. It
+// first closes those descriptors in this process, because otherwise the streams would never reach EOF.
 func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail context.CancelCauseFunc) {
 	for i, f := range s.child {
 		if i == 0 || f != s.child[0] {

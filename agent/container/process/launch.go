@@ -27,7 +27,8 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 )
 
-// launch starts the pod's supervisor in a new session, and waits until it is ready and has armed the fence.
+// launch starts the pod's supervisor in a new Unix session. It waits until the supervisor is ready and has started the fence's
+// kill timer.
 func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -85,8 +86,9 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// startWithTimerSlack starts cmd with supervisor.TimerSlack, which it inherits from the forking thread. The containers' timer
-// slack is passed in the environment.
+// startWithTimerSlack starts cmd with its timer slack (how long the kernel may delay timers) set to supervisor.TimerSlack. The
+// value is set on the calling thread, because a new process inherits it from there. The timer slack for the containers is passed
+// in an environment variable.
 func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -131,7 +133,7 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 }
 
 // SupervisorArgv returns the command that starts supervisors and the guard. It installs the embedded supervisor binary in
-// dataDir/bin, which must not be mounted noexec, and removes other versions that are no longer running.
+// dataDir/bin, which must not be mounted noexec. It also removes other versions of the binary that are no longer running.
 //
 // If no binary is embedded, it returns a note for the user and the fallback command, such as {"/path/muster", "pod-supervisor"}.
 func SupervisorArgv(dataDir string, fallback []string) (argv []string, note string, err error) {
@@ -169,8 +171,8 @@ func install(bin string, binary []byte) (string, error) {
 	return path, removeUnusedBinaries(bin, path)
 }
 
-// removeUnusedBinaries removes all supervisor binaries except current and those that are still running. Files named "new-*" are
-// incomplete copies from older agents.
+// removeUnusedBinaries removes the supervisor binaries that no process is running, but always keeps the current binary. It also
+// removes files named "new-*", which are incomplete copies that older agents left behind.
 func removeUnusedBinaries(bin, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {

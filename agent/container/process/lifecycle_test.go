@@ -26,7 +26,7 @@ type fixture struct {
 	ctx context.Context
 	ref container.PodRef
 	dir string
-	// shape, if not nil, modifies the configuration of the fixture's pods.
+	// shape is an optional callback that modifies the configuration of the fixture's pods.
 	shape func(*container.PodConfig)
 	// image is the ID of the image that the fixture's containers run, or empty for host commands.
 	image string
@@ -43,7 +43,7 @@ func newFixture(t testing.TB, change ...func(*process.Config)) *fixture {
 	return newFixtureOf(t, nil, change...)
 }
 
-// newFixtureOf returns a fixture that applies shape to the configuration of its pods.
+// newFixtureOf is like newFixture, but lets the callback shape modify the configuration of each pod.
 func newFixtureOf(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
 	dir := t.TempDir()
@@ -203,7 +203,7 @@ func running(words ...string) int {
 	return n
 }
 
-// unique returns a unique argument for sleep, by which a test can find the process.
+// unique returns a unique duration for the sleep command. A test can then find the sleep process by its command line.
 func unique() string {
 	return fmt.Sprintf("%d.%d", 100000+os.Getpid(), sequence.Add(1))
 }
@@ -702,7 +702,7 @@ func TestCleanupSparesSamePodOfAnotherAgent(t *testing.T) {
 	eachMode(t, func(t *testing.T, b *fixture) {
 		other := newFixture(t, withoutIsolation)
 		other.ref = b.ref
-		other.pod(b.ref) // a moved pod keeps its uid, and epochs of two clusters may be equal
+		other.pod(b.ref) // two agents can have pods with the same UID and epoch, for example in different clusters
 		mine, theirs := unique(), unique()
 		b.sh("sleep " + mine)
 		c := other.sh("sleep " + theirs)

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// followInterval is how often a followed log is polled.
+// followInterval is how often Logs checks for new lines if LogOptions.Follow is true.
 const followInterval = 100 * time.Millisecond
 
 // Logs implements container.Runtime.
@@ -35,7 +35,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		return fmt.Errorf("read logs of container %s: %w", name, err)
 	}
 	for {
-		// Check before reading, so that output written just before the exit is not missed.
+		// Check whether the container is running before reading the log. In the opposite order, its last output could be missed.
 		running := opts.Follow && r.running(p, name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
@@ -60,7 +60,7 @@ func (r *Runtime) running(p *pod, name, instance string) bool {
 	return false
 }
 
-// logReader reads an instance's log, following rotations.
+// logReader reads the log of a container instance. When the log is rotated, it continues with the new file.
 type logReader struct {
 	dir  string
 	opts container.LogOptions
@@ -121,7 +121,8 @@ func (l *logReader) countLines(name string) (int, error) {
 	n := 0
 	in := bufio.NewReader(f)
 	for {
-		// If an entry is longer than the buffer, its first part still contains the time and the tag.
+		// An entry may be longer than the buffer. Parsing its first part is enough, because that part contains the time and the
+		// tag that marks a full line.
 		line, err := in.ReadSlice('\n')
 		e, ok := supervisor.ParseLogEntry(line)
 		for errors.Is(err, bufio.ErrBufferFull) {
@@ -136,7 +137,7 @@ func (l *logReader) countLines(name string) (int, error) {
 	}
 }
 
-// advance opens the next log file, or the oldest if none is open. l.f stays nil if no file exists yet.
+// advance opens the next log file. If no file is open, it opens the oldest file. l.f stays nil if no log file exists yet.
 func (l *logReader) advance() error {
 	var done fs.FileInfo
 	if l.f != nil {

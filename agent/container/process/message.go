@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// The kubelet's limits for a termination message. The last two apply if the message is taken from the log.
+// These limits for a termination message are the same as in the kubelet. maxLogBytes and maxLogLines apply if the message is
+// taken from the log.
 const (
 	maxMessageBytes = 4096
 	maxLogBytes     = 2048

@@ -23,7 +23,8 @@ type pod struct {
 	ref    container.PodRef
 	dir    string
 	client supervisor.Client
-	// ready is closed when creation has finished. After that either err is set, or rec and sup are valid.
+	// ready is closed when the creation of the pod has finished. If the creation failed, the field err is then set. Otherwise the
+	// fields rec and sup are valid.
 	ready chan struct{}
 	err   error
 	rec   supervisor.PodRecord
@@ -37,16 +38,16 @@ type pod struct {
 	invalidations uint64 // counts how often the cache was invalidated
 	refreshed     uint64 // the value of invalidations when the last refresh started
 	watched       bool
-	// seenRunning is the time of the last check that found the supervisor not suspended.
+	// seenRunning is the last time at which a check showed that the supervisor was not suspended.
 	seenRunning time.Time
 
 	dead       bool
 	deadReason string
 	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
-	releases   map[string]func()                 // releases each container's image
-	messages   map[string]terminationMessage     // by container
-	// removing is a lock that is held while the pod's processes are killed. Killing may never finish, so the lock is a channel,
-	// which lets waiters give up.
+	releases   map[string]func()                 // for each container name, the function that releases its image
+	messages   map[string]terminationMessage     // keyed by container name
+	// removing is a lock that is held while the pod's processes are killed, which may take forever. It is a channel instead of a
+	// mutex, so that a caller can stop waiting for it.
 	removing chan struct{}
 	writing  sync.Mutex // serializes WriteFiles
 }
@@ -212,8 +213,8 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 
 var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir removes a pod's directory, or fails with errLocked if its supervisor is running. It first deletes the pod record
-// under the lock, so that a supervisor that is just starting exits.
+// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running. It deletes the pod record
+// first, while it holds the directory's lock. A supervisor that is just starting then finds no record and exits.
 func (r *Runtime) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -232,7 +233,8 @@ func (r *Runtime) removePodDir(dir string) error {
 	return dirtree.RemoveAll(dir)
 }
 
-// adopt loads a pod that an earlier agent created, or removes its directory if the creation did not finish.
+// adopt loads a pod that an earlier agent created. If that agent did not finish creating the pod, adopt removes the pod's
+// directory instead.
 func (r *Runtime) adopt(dir string) error {
 	rec, err := supervisor.ReadPodRecord(dir)
 	if err != nil {
@@ -303,7 +305,7 @@ func (r *Runtime) watch(p *pod) {
 	})
 }
 
-// beginRemoval acquires p.removing, unless ctx is done first. endRemoval releases it.
+// beginRemoval acquires the lock p.removing. It fails if ctx is done first. Call endRemoval to release the lock.
 func (p *pod) beginRemoval(ctx context.Context) error {
 	select {
 	case p.removing <- struct{}{}:

@@ -54,8 +54,8 @@ func (b *fixture) runIn(ref container.PodRef, name, script string, change ...fun
 	return b.log(c.ID)
 }
 
-// removeOnCleanup removes the pod with the fixture's own runtime. The default cleanup uses a new runtime, which would leave the
-// cgroups behind.
+// removeOnCleanup makes the fixture's own runtime remove the pod when the test ends. The default cleanup uses a new runtime,
+// which would not remove the pod's cgroups.
 func (b *fixture) removeOnCleanup() {
 	b.t.Cleanup(func() {
 		if err := b.RemovePod(context.Background(), b.ref); err != nil {

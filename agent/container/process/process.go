@@ -36,7 +36,7 @@ const (
 	// suspendCheckInterval limits how often List checks whether a supervisor is suspended. List is called after every change of
 	// any pod, so it must be cheap.
 	suspendCheckInterval = time.Second
-	// execGrace is how long to wait for an exec's response beyond the command's timeout.
+	// execGrace is how long to keep waiting for the response to an exec after the command's timeout has passed.
 	execGrace = 3 * time.Second
 	// maxIdleExecs limits the idle exec connections per container.
 	maxIdleExecs = 4
@@ -63,9 +63,9 @@ type Config struct {
 	UserNamespaces bool
 	// Cgroups creates the pods' cgroups. If it is nil, containers run in the agent's cgroup without limits.
 	Cgroups *cgroup.Manager
-	// Fence provides access to the fence page. If it is nil, fenced pods are refused.
+	// Fence provides access to the fence page, the shared memory that stores lease deadlines. If it is nil, fenced pods are refused.
 	Fence Fence
-	// TimerSlack is the containers' timer slack. If it is zero, they inherit the agent's.
+	// TimerSlack is how long the kernel may delay the timers of container processes. If it is zero, containers inherit the agent's value.
 	TimerSlack time.Duration
 	Log        *slog.Logger
 }
@@ -80,7 +80,7 @@ type Network interface {
 
 // Fence lets the runtime find out whether a supervisor died because its lease expired.
 type Fence interface {
-	// Expired reports whether the kill timer of the given slot and epoch is due.
+	// Expired reports whether the time to kill a fenced pod has come. The pod is identified by its index in the fence page and its epoch.
 	Expired(slot int, epoch int64) bool
 }
 
@@ -88,7 +88,7 @@ type Fence interface {
 type Runtime struct {
 	cfg       Config
 	isolation supervisor.Isolation
-	noImages  string // see container.Info
+	noImages  string // why this node cannot run images, or "" if it can
 	changes   chan struct{}
 	ctx       context.Context
 	cancel    context.CancelFunc
@@ -148,8 +148,8 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	return r, nil
 }
 
-// makeTraversable adds search permission to dirs, so that containers of other users can reach their pod's directory. Secret files
-// are protected by their own modes.
+// makeTraversable lets all users enter the given directories. Containers that run as other users need this to reach their pod's
+// directory. Secret files are still protected by their own permissions.
 func makeTraversable(dirs ...string) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -207,7 +207,7 @@ func (r *Runtime) podDir(ref container.PodRef) string {
 	return filepath.Join(r.cfg.DataDir, "pods", ref.UID+"-"+strconv.FormatInt(ref.Epoch, 10))
 }
 
-// lookup returns the pod with the given UID, or nil. The pod may still be being created.
+// lookup returns the pod with the given UID, or nil. The creation of the returned pod may not have finished yet.
 func (r *Runtime) lookup(uid string) *pod {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// start returns a runtime for dir that is closed when the test ends.
+// start returns a runtime that uses dir as its data directory. The runtime is closed when the test ends.
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	cfg := process.Config{

@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// Projected volumes use the kubelet's layout. dataLink is a symlink to the directory with the current files, and each visible
-// name is a symlink through dataLink. Replacing dataLink therefore updates all files atomically.
+// Projected volumes have the same layout as in the kubelet. dataLink is a symlink to the directory with the current files. Each
+// visible file is a symlink to dataLink/NAME. Replacing dataLink therefore updates all files atomically.
 const (
 	dataLink    = "..data"
 	newDataLink = "..data_tmp"
@@ -62,7 +62,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	return nil
 }
 
-// project atomically replaces the contents of root with files.
+// project atomically replaces the contents of the directory root with the given files.
 func project(root *os.Root, files []container.File) error {
 	files = slices.SortedFunc(slices.Values(files), func(a, b container.File) int { return cmp.Compare(a.Path, b.Path) })
 	old, err := root.Readlink(dataLink)

@@ -92,7 +92,7 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	return out, answered
 }
 
-// suspended reports whether the supervisor is suspended. A negative result is cached for suspendCheckInterval.
+// suspended reports whether the supervisor process is suspended. If it is not, that result is cached for suspendCheckInterval.
 func (p *pod) suspended() bool {
 	p.mu.Lock()
 	went := p.seenRunning
@@ -163,20 +163,22 @@ func (p *pod) cacheLocked(st *supervisor.State) {
 	}
 }
 
-// cacheValidLocked reports whether the cached state is current. This requires an active watch, no known newer change, and a
-// refresh since the last invalidation.
+// cacheValidLocked reports whether the cached state is current. This is the case if the supervisor is being watched, no newer
+// change is known, and the cache was refreshed after it was last invalidated.
 func (p *pod) cacheValidLocked() bool {
 	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
 }
 
-// invalidate marks the cache as stale after a request that may have changed the pod. The watch event may not have arrived yet.
+// invalidate marks the cache as stale. Call it after a request that may have changed the pod, because the supervisor's watch
+// event for that change may arrive later.
 func (p *pod) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.invalidations++
 }
 
-// expectChange marks the cache as stale until its State.Changes reaches change. Older supervisors report 0, which forces a refresh.
+// expectChange marks the cache as stale until the cached counter State.Changes reaches the given value. Older supervisors have no
+// such counter and report 0. In that case the next read refreshes the cache.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -22,8 +22,8 @@ import (
 const (
 	// procSnapshotTTL is how long a scan of /proc is reused, so that measuring all containers needs only one scan.
 	procSnapshotTTL = 500 * time.Millisecond
-	// maxPSSBytes is the largest resident size for which the proportional set size is read. The kernel must walk all pages of the
-	// process to compute it.
+	// maxPSSBytes is a limit on a process's resident size. Above this limit, memoryOf does not read the proportional set size
+	// (PSS). That would be slow, because the kernel must visit every page of the process.
 	maxPSSBytes = 1 << 30
 )
 
@@ -68,8 +68,8 @@ func (l *procSnapshot) tree(root int) []supervisor.Stat {
 	return all
 }
 
-// usage sums the CPU time and memory of an init and its descendants. Exited processes are included in their reaper's WaitedCPU.
-// Their time is lost only if the parent ignores SIGCHLD.
+// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time of an exited process is
+// included in WaitedCPU of the process that waited for it. That time is lost only if the parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {
@@ -85,8 +85,8 @@ func (l *procSnapshot) usage(init int) container.Usage {
 	return u
 }
 
-// memoryOf returns a process's proportional set size, in which shared pages are divided among their users. It falls back to the
-// resident size, and returns 0 if the process has exited.
+// memoryOf returns the proportional set size of a process. This measure divides each shared page among the processes that use the
+// page. If it is unavailable or too costly to read, memoryOf returns the resident size. It returns 0 if the process has exited.
 func memoryOf(pid int) int64 {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	statm, err := os.ReadFile(filepath.Join(dir, "statm"))

@@ -24,7 +24,7 @@ func TestUsageIncludesExitedProcesses(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"child": "sh -c '" + burn + "'; exec sleep 1000",
-		// The init reaps orphans, so their CPU time is counted as part of the init's.
+		// The container's init process reaps orphans, so their CPU time is added to that process.
 		"orphan": "(setsid sh -c '" + burn + "' &); exec sleep 1000",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -40,7 +40,7 @@ type File struct {
 	Type byte
 }
 
-// Tar returns an uncompressed archive of the files. Equal files give equal bytes.
+// Tar returns an uncompressed archive of the files. The same files always produce the same bytes.
 func Tar(t testing.TB, files ...File) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -109,8 +109,8 @@ func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 	return Image(t, config, layers...)
 }
 
-// BusyBoxFiles returns /bin with the host's static BusyBox and a link for each applet. Without BusyBox the test is skipped, or
-// fails if CI=true.
+// BusyBoxFiles returns the files for an image's /bin: the host's static BusyBox binary, and a symlink for each of its commands.
+// If BusyBox is not installed, it skips the test. With CI=true, it fails the test instead.
 func BusyBoxFiles(t testing.TB) []File {
 	t.Helper()
 	files, err := readBusyBox()
@@ -143,7 +143,7 @@ var readBusyBox = sync.OnceValues(func() ([]File, error) {
 	return files, err
 })
 
-// Archive returns the image with that tag in the format of "docker save".
+// Archive returns an archive in the format of "docker save" that contains img under the given tag.
 func Archive(t testing.TB, tag string, img v1.Image) []byte {
 	t.Helper()
 	ref, err := name.NewTag(tag)

@@ -22,14 +22,15 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// maxSecrets limits how many of a pod's credentials a pull tries on each server.
+// maxSecrets is the maximum number of a pod's credentials that are tried on each server.
 const maxSecrets = 32
 
 // Config has a node's registry settings. All are optional.
 type Config struct {
 	// HostsDir is a directory like containerd's certs.d, and AuthFile is Docker's config.json. Both are read again for each pull.
 	HostsDir, AuthFile string
-	// Insecure lists the servers that may use plain HTTP or any certificate, as HOST:PORT, or as HOST for all ports.
+	// Insecure lists the servers that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just HOST to
+	// allow all ports.
 	Insecure []string
 	// StallTimeout ends a request that receives no data for this long. The default is one minute.
 	StallTimeout time.Duration
@@ -105,8 +106,9 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls pull with each server and each matching credential until a call succeeds. It passes the tag or digest to request as
-// version. Mirrors are tried before the registry, and the pod's secrets before the node's credentials and anonymous access.
+// Try calls the function pull with each server and each matching credential, until a call succeeds. The function's argument
+// version is the tag or digest that it should request. Mirrors are tried before the registry. On each server, Try first uses the
+// pod's secrets, then the node's credentials, and then anonymous access.
 //
 // Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
 func (c *Client) Try(
@@ -123,7 +125,7 @@ func (c *Client) Try(
 	a.pod, a.invalidSecret = parseSecrets(secrets)
 	pullers := slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !e.canPull })
 	version := cmp.Or(ref.Digest, ref.Tag)
-	// A mirror without the capability "resolve" is not trusted with tags, so another server supplies the digest.
+	// Only a server with the capability "resolve" is trusted to translate a tag into a digest. Get the digest from such a server first.
 	if ref.Digest == "" && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.canPull != e.canResolve }) {
 		resolvers := slices.DeleteFunc(endpoints, func(e endpoint) bool { return !e.canResolve })
 		err := a.tryEndpoints(ctx, resolvers, func(s *Session) (err error) {
@@ -191,7 +193,8 @@ func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
 		if !ok || status.code >= http.StatusInternalServerError {
 			return err
 		}
-		// Prefer any other error to "unauthorized". For example, "not found" with a valid credential is more helpful to the user.
+		// Report "unauthorized" only if no credential caused a different error. For example, "not found" with a valid credential
+		// is more helpful to the user.
 		if refusal == nil || isUnauthorized(refusal) && !isUnauthorized(err) {
 			refusal = err
 		}

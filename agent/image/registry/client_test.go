@@ -70,7 +70,8 @@ func secret(host, password string) container.DockerConfig {
 	return imagetest.DockerConfig(host, "ann", password)
 }
 
-// expect reads the manifest of app:1 twice in one session. It checks that want appears in the manifest or, on failure, in the error.
+// expect reads the manifest of app:1 twice in one session. It checks that the manifest contains the string want. If reading
+// fails, it checks the error message instead.
 func expect(t *testing.T, cfg Config, host, want string, secrets ...container.DockerConfig) {
 	t.Helper()
 	c, err := New(cfg)

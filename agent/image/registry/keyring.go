@@ -30,9 +30,10 @@ func (c credential) id(host string) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", fields)))
 }
 
-// SecretIDs returns the values that Session.SecretID can have in a pull of ref with these secrets.
+// SecretIDs returns the IDs of the credentials in the given secrets. These are the possible values of Session.SecretID when ref
+// is pulled.
 func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
-	ring, _ := parseSecrets(secrets) // a pull reports invalid secrets
+	ring, _ := parseSecrets(secrets) // invalid secrets are reported later, by Client.Try
 	var ids []string
 	for _, c := range ring {
 		ids = append(ids, c.id(ref.Host))
@@ -42,7 +43,7 @@ func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 
 type keyring []credential
 
-// lookup returns the credentials for a repository by the kubelet's rules, the most specific first.
+// lookup returns the credentials that match a repository, using the same rules as the kubelet. The most specific match comes first.
 func (k keyring) lookup(host, repository string) keyring {
 	target := url.URL{Host: canonicalHost(host)}
 	var found keyring
@@ -66,7 +67,8 @@ func canonicalHost(host string) string {
 	return host
 }
 
-// parseSecrets returns the credentials of the valid secrets, and the error of the last invalid one.
+// parseSecrets returns the credentials in the valid secrets. If any secrets are invalid, it also returns the error for the last
+// invalid secret.
 func parseSecrets(secrets []container.DockerConfig) (ring keyring, invalid error) {
 	for i, secret := range secrets {
 		var config struct{ Auths json.RawMessage }

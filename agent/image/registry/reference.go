@@ -23,7 +23,8 @@ var referencePattern = sync.OnceValue(func() *regexp.Regexp {
 	return regexp.MustCompile(`^(` + host + `)/(` + path + `)(?::(\w[\w.-]{0,127})|@(sha256:[0-9a-f]{64}))$`)
 })
 
-// ParseReference parses a name as it is written in a manifest. It fails with container.ErrInvalidImageName.
+// ParseReference parses an image name as it is written in a pod's manifest. It fails with container.ErrInvalidImageName if the
+// name is invalid.
 func ParseReference(s string) (Reference, error) {
 	m := referencePattern().FindStringSubmatch(spec.NormalizeImage(s))
 	if m == nil || len(m[1]) > 255 || len(m[2]) > 255 || strings.ContainsAny(s, " \t\n") {

@@ -24,13 +24,14 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// MaxManifestBytes limits a manifest, as the OCI distribution specification advises.
+// MaxManifestBytes limits the size of a manifest. The OCI distribution specification recommends this value.
 const MaxManifestBytes = 4 << 20
 
 const acceptedTypes = string(types.OCIImageIndex + ", " + types.OCIManifestSchema1 + ", " +
 	types.DockerManifestList + ", " + types.DockerManifestSchema2 + ", */*")
 
-// Session reads one repository from one server with one credential. It is safe for concurrent use, also after Try has returned.
+// Session reads one repository from one server with one credential. It is safe for concurrent use, and remains usable after
+// Client.Try has returned.
 type Session struct {
 	// SecretID is a hash of the pod's credential. It is empty for anonymous access and for the node's credentials.
 	SecretID string
@@ -42,7 +43,7 @@ type Session struct {
 	auth      authn.AuthConfig
 
 	mu sync.Mutex
-	// scheme is set once the server has answered.
+	// scheme is "https" or "http". It is empty until the server has answered a request.
 	scheme        string
 	authorization string
 }
@@ -72,7 +73,7 @@ func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
 	return digest.String(), err
 }
 
-// Manifest opens the manifest or index with that tag or digest.
+// Manifest opens a manifest or an index. The parameter version is a tag or a digest.
 func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, error) {
 	return s.open(ctx, "manifests", version)
 }
@@ -90,7 +91,8 @@ func (s *Session) open(ctx context.Context, kind, id string) (io.ReadCloser, err
 	return resp.Body, nil
 }
 
-// request returns a response with status 200. It logs in when the server demands it, which also renews an expired token.
+// request sends a request to the registry, and fails unless the response has status 200. If the server answers 401, request
+// authenticates and tries again. An expired token is renewed in the same way.
 func (s *Session) request(ctx context.Context, method, kind, id string) (*http.Response, error) {
 	u := s.endpoint.url.JoinPath(s.ref.Path, kind, id)
 	if canonicalHost(u.Host) != canonicalHost(s.ref.Host) {
@@ -110,7 +112,7 @@ func (s *Session) request(ctx context.Context, method, kind, id string) (*http.R
 	return nil, s.explain(err)
 }
 
-// send chooses the scheme of u and sends a request.
+// send sends a request to the URL u. It falls back from HTTPS to HTTP if that is necessary and allowed, and updates u.Scheme.
 func (s *Session) send(ctx context.Context, method string, u *url.URL) (*http.Response, error) {
 	s.mu.Lock()
 	scheme, authorization := s.scheme, s.authorization
@@ -140,7 +142,7 @@ func lacksTLS(err error) bool {
 	return !untrusted && !alert && !errors.Is(err, errDowngrade) && !errors.Is(err, errStalled)
 }
 
-// follow sends a request and follows its redirects. Only u's own host and port receive the authorization.
+// follow sends a request and follows its redirects. It sends the Authorization header only to the host and port of the original URL.
 func (s *Session) follow(ctx context.Context, method string, u *url.URL, authorization string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
@@ -212,8 +214,9 @@ func bearerChallenge(header http.Header) map[string]string {
 }
 
 func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.AuthConfig, challenge map[string]string) (string, error) {
-	// go-containerregistry refuses a token service at a private address unless it has the registry's host and port. Registries in
-	// private networks often run that service elsewhere, so pass the service's host in place of the registry's.
+	// go-containerregistry refuses a token service at a private address, unless the service has the same host and port as the
+	// registry. In private networks, the token service often has a different address. To allow this, give the library the token
+	// service's host as if it were the registry's host.
 	trusted := server.Host
 	if realm, err := url.Parse(challenge["realm"]); err == nil && (isLoopback(server) || isPrivate(server) && isPrivate(realm)) {
 		trusted = realm.Host
@@ -240,7 +243,8 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
 
-// roundTrip carries every request, including redirects and token requests. It enforces HTTPS and the stall timeout.
+// roundTrip sends one HTTP request. All requests go through it, including redirects and token requests. It enforces HTTPS and
+// Config.StallTimeout.
 func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	if req.URL.Scheme != "https" {
 		if req.Response != nil && req.Response.Request.URL.Scheme == "https" && !s.client.isInsecure(req.URL) {
@@ -268,7 +272,7 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// timedBody is a response body that applies the stall timeout to each read.
+// timedBody is a response body whose reads fail if no data arrives within Config.StallTimeout.
 type timedBody struct {
 	body    io.ReadCloser
 	timer   *time.Timer

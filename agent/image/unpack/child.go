@@ -15,18 +15,20 @@ import (
 const (
 	// childName is the only command-line argument of the child process that unpacks layers.
 	childName = "muster-image-unpack"
-	// maxAccountsBytes limits /etc/passwd and /etc/group, which the agent reads at each start of a container.
+	// maxAccountsBytes limits the size of an image's /etc/passwd and /etc/group. The agent reads them each time it starts a container.
 	maxAccountsBytes = 1 << 20
 	// maxPaddingBytes limits the data after the end of an archive. tar pads to 10 KiB by default.
 	maxPaddingBytes = 64 << 20
 )
 
-// This package has few imports, so Go initializes it early. The child exits before the costly packages are initialized.
+// init takes over the process if it was started as the child that unpacks layers. This package has few imports, so Go initializes
+// it early. The child therefore exits before any slow packages are initialized.
 func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return
 	}
-	// Use a new goroutine. This one is locked to the main thread, which would make every goroutine switch a thread switch.
+	// Do the work on a new goroutine. During init, the current goroutine is locked to the main thread. Every switch to another
+	// goroutine would then need a slow thread switch.
 	go func() {
 		resp, err := serve()
 		if err != nil {
@@ -75,9 +77,10 @@ func createDirs(layer *Layer, lower []string) error {
 		os.Chown(layer.Name, int(root.Uid), int(root.Gid)), unix.Chmod(layer.Name, root.Mode&0o7777))
 }
 
-// enterImage makes the merged layers the root of this process.
+// enterImage mounts the layers as one file system, and makes that mount the root directory of this process.
 func enterImage(req request) error {
-	// Some kernels enable these features by default. They would make a layer depend on the options of later mounts.
+	// Turn off overlayfs features that some kernels enable by default. A layer that was written with these features could later
+	// be used only with matching mount options.
 	options := "index=off,metacopy=off,redirect_dir=nofollow,lowerdir=" + strings.Join(req.Lower, ":")
 	if req.Rootless {
 		options += ",userxattr"

@@ -17,26 +17,30 @@ import (
 const (
 	whiteoutPrefix = ".wh."
 	opaqueWhiteout = ".wh..wh..opq"
-	// blockBytes is the assumed unit of disk space.
+	// blockBytes is the block size that is assumed when estimating disk usage.
 	blockBytes = 4096
 	// maxEntries and maxPathBytes limit the memory for the list of a layer's files.
 	maxEntries   = 2_000_000
 	maxPathBytes = 256 << 20
-	// maxLinks limits the symbolic links in one path, like the kernel.
+	// maxLinks limits the number of symbolic links that are followed in one path. The kernel has the same limit.
 	maxLinks = 40
 )
 
-// extractor applies a layer to "/" by the rules of the OCI image specification (layer.md). It relies on chroot for confinement.
+// extractor extracts a layer into "/", following layer.md of the OCI image specification. The process must have called chroot
+// first, because nothing else keeps the files inside the image.
 type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added maps each path that this layer wrote, and its parents, to the tar type. Whiteouts must not delete these paths.
+	// added records the tar entry type of each path that this layer wrote, including the parent directories. A whiteout (an entry
+	// that deletes a file of a lower layer) must not delete these paths.
 	added     map[string]byte
 	pathBytes int
-	// dirTimes are set at the end, because each new entry changes its directory's time.
+	// dirTimes stores the modification times of directories. They are applied last, because creating a file changes the time of
+	// its directory.
 	dirTimes map[string]time.Time
-	// lastDir is a directory that exists and has no link in its path. The next entry is usually in it or in one of its parents.
+	// lastDir is the most recently resolved directory. It exists and has no symlink in its path. Caching it saves work, because
+	// the next tar entry is usually in the same directory or in a parent.
 	lastDir string
 }
 
@@ -63,7 +67,7 @@ func extract(r io.Reader, rootless bool) (sizeBytes int64, err error) {
 	}
 	for dir, t := range e.dirTimes {
 		if e.added[dir] == tar.TypeDir {
-			_ = setTime(dir, t) // a later entry may have replaced a parent
+			_ = setTime(dir, t) // can fail if a later tar entry has replaced a parent directory
 		}
 	}
 	return e.space.total, nil
@@ -73,7 +77,7 @@ func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 	name := path.Clean("/" + h.Name)
 	parent, base := path.Dir(name), path.Base(name)
 	switch {
-	case h.Typeflag == tar.TypeXGlobalHeader, strings.Contains(parent, "/"+whiteoutPrefix): // the latter is AUFS metadata
+	case h.Typeflag == tar.TypeXGlobalHeader, strings.Contains(parent, "/"+whiteoutPrefix): // ".wh." directories contain AUFS metadata
 		return nil
 	case len(name) >= unix.PathMax:
 		return unix.ENAMETOOLONG
@@ -90,7 +94,7 @@ func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 	linksToDevice := h.Typeflag == tar.TypeLink && e.added[path.Clean("/"+h.Linkname)] == tar.TypeChar
 	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock || linksToDevice {
 		e.markAdded(name, tar.TypeChar)
-		return os.RemoveAll(name) // the device is skipped, but it still replaces a lower file
+		return os.RemoveAll(name) // devices are not created, but they still hide the file of a lower layer
 	}
 	e.markAdded(name, h.Typeflag)
 	err = e.create(name, h, content)
@@ -175,10 +179,11 @@ func (e *extractor) create(name string, h *tar.Header, content io.Reader) error 
 	return fmt.Errorf("unsupported tar entry type %q", h.Typeflag)
 }
 
-// replace writes an entry over an existing path. Two directories are merged.
+// replace writes a tar entry to a path that already exists. If the entry and the existing file are both directories, the existing
+// contents are kept.
 func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeLink && path.Clean("/"+h.Linkname) == path.Clean("/"+h.Name) {
-		return nil // GNU tar writes a link to itself for a file that is listed twice
+		return nil // GNU tar stores a file that is listed twice as a hard link to itself
 	}
 	if info, err := os.Lstat(name); err != nil || info.IsDir() && h.Typeflag == tar.TypeDir {
 		return err
@@ -212,7 +217,8 @@ func (e *extractor) writeFile(name string, size int64, content io.Reader) error 
 	return f.Close()
 }
 
-// setAttributes sets the owner first, because chown clears set-user-ID bits and file capabilities.
+// setAttributes sets a file's owner, extended attributes, mode and time. It sets the owner first, because chown clears
+// set-user-ID bits and file capabilities.
 func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	if uint64(h.Uid) > math.MaxUint32 || uint64(h.Gid) > math.MaxUint32 {
 		return fmt.Errorf("owner %d:%d is out of range", h.Uid, h.Gid)
@@ -224,9 +230,10 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	}
 	for key, value := range h.PAXRecords {
 		if attr, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && e.keepsXattr(attr) {
-			// Ignore file systems without extended attributes, and user.* attributes on symlinks and pipes.
+			// Two errors are ignored. ENOTSUP means that the file system has no extended attributes. EPERM is returned for user.*
+			// attributes on symlinks and pipes.
 			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
-				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // not wrapped: ENOSPC also means "too large" here
+				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // no %w: ENOSPC may just mean that the value is too large
 			}
 		}
 	}
@@ -242,7 +249,8 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	return setTime(name, h.ModTime)
 }
 
-// keepsXattr reports whether an image may set an extended attribute. The others control overlayfs or the node's security modules.
+// keepsXattr reports whether an image may set the named extended attribute. Attributes that control overlayfs or the node's
+// security modules are not allowed.
 func (e *extractor) keepsXattr(attr string) bool {
 	return attr == "security.capability" ||
 		strings.HasPrefix(attr, "user.") && !strings.HasPrefix(attr, "user.overlay.") ||
@@ -280,7 +288,7 @@ func (e *extractor) whiteout(parent, base string) error {
 	return e.removeLower(path.Join(dir, target))
 }
 
-// removeLower removes a tree, except the files that this layer wrote.
+// removeLower recursively removes the named file or directory, but keeps the files that the current layer wrote.
 func (e *extractor) removeLower(name string) error {
 	kind, added := e.added[name]
 	if !added {

@@ -8,14 +8,15 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 )
 
-// Images may not use the last 10% of the disk, which is reserved for logs, volumes and the agent's state. These constants cap
-// that reserve on large disks.
+// Images must leave 10% of the disk free for logs, volumes and the agent's state. On a large disk, it is enough to leave
+// maxReserveBytes bytes and maxReserveInodes inodes free.
 const (
 	maxReserveBytes  = 2 << 30
 	maxReserveInodes = 50_000
 )
 
-// CheckSpace fails with syscall.ENOSPC if writing that many bytes in dir would use the disk's reserve.
+// CheckSpace checks whether the given number of bytes can be written to dir. It fails with syscall.ENOSPC if too little space or
+// too few inodes would remain. 10% of each must stay free, but never more than maxReserveBytes and maxReserveInodes.
 func CheckSpace(dir string, bytes int64) error {
 	space, err := datadir.SpaceOf(dir)
 	if err != nil {
@@ -38,7 +39,8 @@ type SpaceGuard struct {
 	total, nextCheck int64
 }
 
-// Write counts p without storing it. In an io.MultiWriter, list the SpaceGuard before the file.
+// Write counts the bytes in p without storing them. In an io.MultiWriter, list the SpaceGuard before the file, so that the free
+// space is checked before the data is written.
 func (g *SpaceGuard) Write(p []byte) (int, error) { return len(p), g.add(int64(len(p))) }
 
 func (g *SpaceGuard) add(bytes int64) error {

@@ -1,8 +1,9 @@
 // Package unpack extracts layer archives into directories for overlayfs.
 //
-// A child process mounts the lower layers with the new directory on top, chroots into that mount, and extracts the archive. The
-// kernel therefore creates the whiteouts, symlinks resolve as they do in the image, and no path can escape. The child is a
-// re-execution of the current program, which this package's init function intercepts.
+// A child process mounts the lower layers with the new directory on top. It then changes its root to that mount and extracts the
+// archive. As a result, the kernel itself creates the whiteouts (the markers for deleted files), symlinks resolve as they do in
+// the image, and no path can lead outside the image. The child runs the same executable as its parent, and does its work from
+// this package's init function.
 package unpack
 
 import (
@@ -35,14 +36,15 @@ type Layer struct {
 	DiffID string
 }
 
-// request is the child's input. If Layer is nil, the child reads /etc/passwd and /etc/group.
+// request is the input of the child process. If Layer is nil, the child reads the image's /etc/passwd and /etc/group instead of
+// unpacking a layer.
 type request struct {
 	Lower    []string
 	Layer    *Layer
 	Rootless bool
 }
 
-// response is the child's output.
+// response is the output of the child process.
 type response struct {
 	SizeBytes     int64
 	Passwd, Group []byte
