@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// defaultStopTimeout leaves a child enough time to remove its pods.
+// defaultStopTimeout is how long a child process may take to exit. It is long enough for the child to remove its pods.
 const defaultStopTimeout = 2 * removeTimeout
 
 // child is a subprocess that exchanges lines of JSON with this process. It exits when its stdin is closed, so it also exits if
@@ -29,11 +29,11 @@ type child struct {
 	stdin  io.WriteCloser
 	lines  *bufio.Reader
 	stderr *tailBuffer
-	// stopTimeout is how long stop waits before it kills the process.
+	// stopTimeout is how long the stop method waits before it kills the process.
 	stopTimeout time.Duration
 }
 
-// startChild starts a child process. If cpus is not empty, it pins the process to them.
+// startChild starts a child process. If the list of CPUs is not empty, the process may run only on those CPUs.
 func startChild(argv []string, cpus []int) (*child, error) {
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // the test's own programs
 	// A separate process group shields the child from Ctrl-C. The parent stops it and collects the partial results.
@@ -60,15 +60,17 @@ func startChild(argv []string, cpus []int) (*child, error) {
 	return p, nil
 }
 
-// lowerPriority lowers the child's scheduling priority. It addresses the process group, to include all threads.
+// lowerPriority lowers the child's scheduling priority. It sets the priority of the whole process group, so that all threads are
+// affected.
 func (p *child) lowerPriority() error {
 	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, lowPriorityNice))
 }
 
-// lowPriorityNice gives a thread about a tenth of the normal CPU weight.
+// lowPriorityNice is a nice value that gives a thread about a tenth of the normal CPU weight.
 const lowPriorityNice = 10
 
-// startOn starts cmd on the given CPUs. It temporarily pins the calling thread, whose affinity the new process inherits.
+// startOn starts cmd on the given CPUs. A new process inherits the CPU affinity of the thread that starts it, so startOn
+// temporarily pins the calling thread to those CPUs.
 func startOn(cpus []int, cmd *exec.Cmd) error {
 	if len(cpus) == 0 {
 		return cmd.Start()
@@ -115,7 +117,7 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// queryCounts requests the current counters of a target or peer process.
+// queryCounts requests the current counters from the child. The child must be a process that serves probe targets, or a peer process.
 func (p *child) queryCounts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
 		err = p.receive(&counts)
@@ -129,7 +131,7 @@ func (p *child) send(v any) error { return json.NewEncoder(p.stdin).Encode(v) }
 // closeStdin signals the child to exit, without waiting.
 func (p *child) closeStdin() { p.stdin.Close() }
 
-// stop closes the child's stdin and waits for it to exit. The error includes the end of its stderr.
+// stop closes the child's stdin and waits for the child to exit. If the child failed, the error includes the end of its stderr output.
 func (p *child) stop() error {
 	p.closeStdin()
 	kill := time.AfterFunc(p.stopTimeout, func() { _ = p.cmd.Process.Kill() })
@@ -145,8 +147,9 @@ func (p *child) stop() error {
 // exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
 func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
-// readJob decodes the first line of a child's input. It returns a context that is canceled when in is closed, and a channel with
-// further lines. The channel buffers one line, and drops new lines while it is full.
+// readJob runs in a child process and decodes the first line of its input. It returns a context that is canceled when the input
+// is closed. It also returns a channel that delivers the following lines. The channel buffers one line, and new lines are dropped
+// while it is full.
 func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	if err := readLine(lines, into); err != nil {

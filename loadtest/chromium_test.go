@@ -27,7 +27,7 @@ const (
 	browserTimeout            = 90 * time.Second
 )
 
-// browser returns the path of Chromium. If it is missing, the test is skipped, or fails in CI.
+// browser returns the path of Chromium. If Chromium is not installed, the test is skipped. In CI, the test fails instead.
 func browser(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("chromium")
@@ -155,7 +155,7 @@ func open(t *testing.T, page string) *renderedPage {
 
 func tailOf(b *bytes.Buffer) []byte { return b.Bytes()[max(0, b.Len()-4096):] }
 
-// check returns an error unless the page correctly shows the given plots and number of meters.
+// check verifies that the page correctly shows the given plots and the given number of meters.
 func (o *renderedPage) check(plots []string, meters int) error {
 	var all []error
 	add := func(format string, args ...any) { all = append(all, fmt.Errorf(format, args...)) }
@@ -199,7 +199,8 @@ func (o *renderedPage) check(plots []string, meters int) error {
 type ink struct {
 	// outside is true if the region is empty or extends beyond the screenshot.
 	outside bool
-	// colours counts distinct colours. share is the fraction of non-white pixels. coloured counts pixels that are neither white nor grey.
+	// colours is the number of distinct colours. The share field is the fraction of pixels that are not white. The coloured field
+	// is the number of pixels that are neither white nor grey.
 	colours  int
 	share    float64
 	coloured int

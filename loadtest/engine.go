@@ -27,7 +27,8 @@ import (
 )
 
 const (
-	// minPeriod is the shortest probe period that the API allows. A closed loop uses it.
+	// minPeriod is the shortest probe period that the API allows. A closed-loop test, which runs probes as fast as possible, uses
+	// this period.
 	minPeriod = 100 * time.Millisecond
 	// probeTimeout is the timeout of every probe. It is Kubernetes' default.
 	probeTimeout = time.Second
@@ -39,15 +40,18 @@ const (
 type engineJob struct {
 	Kind    string
 	Targets int
-	// Period is 0 for a closed loop.
+	// Period is 0 in a closed-loop test, which runs probes as fast as possible.
 	Period, Warmup, Duration time.Duration
 	Seed                     uint64
-	// Base is the address of the first probe. If it is a loopback address, each further probe uses the next address. The first
-	// Slow probes connect to SlowPort, the next Failing probes to FailingPort, and the rest to Port.
+	// Base is the address that the first probe connects to. If it is a loopback address, each further probe uses the next address.
+	//
+	// The probes form three groups, in this order. The first group connects to SlowPort, the second to FailingPort, and the third
+	// to Port. The fields Slow and Failing are the sizes of the first two groups.
 	Base                        netip.Addr
 	Port, SlowPort, FailingPort int
 	Slow, Failing               int
-	// DataDir is the runtime's directory for exec probes. Supervisor is the supervisor's command, used if the binary is not embedded.
+	// DataDir is the runtime's directory for exec probes. Supervisor is the command that starts a pod supervisor. It is used only
+	// if this build does not embed the supervisor binary.
 	DataDir    string
 	Supervisor []string
 	// Profile is an optional output file for a CPU profile of the measurement window.
@@ -84,8 +88,8 @@ type engineRun struct {
 	Seconds                  float64
 	Complete                 bool
 	Attempts, Failed, Missed int64
-	// TotalAttempts includes attempts outside the window. Connections is the number of connections that the targets accepted in
-	// the whole run, or negative if unknown.
+	// TotalAttempts counts all attempts, including those outside the measurement window. Connections is the number of connections
+	// that the targets accepted during the whole run. It is negative if it is unknown.
 	TotalAttempts, Connections int64
 	CPU, CommandCPU            time.Duration
 	// PodCPU is the CPU time of supervisors and containers, including CommandCPU. It is negative if unknown.
@@ -105,10 +109,10 @@ type Point struct {
 	Lag        float64 `json:"lag_ms"`
 }
 
-// RunEngine implements the child process that runs the prober. It reads its job from in and writes measurements to out. It
-// returns when the run is complete or in is closed.
+// RunEngine implements the child process that runs the prober. It reads its job from the reader, and writes measurements to the
+// writer. It returns when the job is complete or the reader is closed.
 func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Ignore(syscall.SIGPIPE) // remove the pods even if the parent has exited
+	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the pods
 	var j engineJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -170,8 +174,8 @@ func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
-				// Mark the probes as adopted, so that the prober spreads them over the period immediately. For new pods, that
-				// would take ten periods.
+				// Mark the probes as adopted, as after a restart of the agent. The prober then spreads their attempts evenly over
+				// the period immediately. For new pods, the spreading would take ten periods.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -312,7 +316,7 @@ type sampler struct {
 	start time.Time
 	since time.Time
 	cpu   time.Duration
-	// rss and anon are the peak values in the measurement window.
+	// rss and anon are the peak sizes of resident and anonymous memory during the measurement window.
 	rss, anon int64
 }
 

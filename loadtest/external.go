@@ -25,8 +25,9 @@ import (
 )
 
 const (
-	// simulatedLabel marks the test's nodes and pods. On an external cluster it is also a taint and a node selector, which
-	// separate them from real nodes and pods.
+	// simulatedLabel is the label key of the test's nodes and pods. On an external cluster, the same key is also used in a taint
+	// and a node selector. The taint keeps real pods off the simulated nodes, and the selector keeps the test's pods off real
+	// nodes.
 	simulatedLabel = "muster.dev/loadtest"
 	// maxConcurrentCalls limits parallel API requests.
 	maxConcurrentCalls = 16
@@ -73,7 +74,8 @@ func processUsage(pid int) (u usage, err error) {
 	return u, err
 }
 
-// coordinatorUsage reads the coordinator's usage from the kernel, or from its metrics if it is external.
+// coordinatorUsage returns the coordinator's CPU and memory usage. If the test started the coordinator, the values come from the
+// kernel. For an external coordinator, they come from its metrics.
 func (f *fleet) coordinatorUsage(ctx context.Context) (usage, error) {
 	switch {
 	case f.job.External == nil:
@@ -90,7 +92,8 @@ type metricsClient struct {
 	url    string
 }
 
-// newMetricsClient returns a client for the metrics of target. It takes the port from the addresses that GetStatus returned.
+// newMetricsClient returns a client that reads the metrics of the given coordinator. It takes the port from the addresses that
+// GetStatus returned.
 func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
@@ -145,7 +148,8 @@ func (s *metricsClient) usage(ctx context.Context) (usage, error) {
 	return u, nil
 }
 
-// checkExternal reads an external coordinator's version and tries its metrics. It fails if the test's node names or namespace are in use.
+// checkExternal reads an external coordinator's version, and checks whether its metrics are readable. It fails if one of the
+// test's node names is already in use, or if the test's namespace contains pods.
 func (f *fleet) checkExternal(ctx context.Context) error {
 	r, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
@@ -188,8 +192,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	return f.send(fleetMessage{External: met})
 }
 
-// taintNodes taints each simulated node and then lets it accept pods. The nodes register with a capacity of 0, so that no real
-// pod is placed on them before the taint.
+// taintNodes taints each simulated node and then lets it accept pods. Until then, the node reports a capacity of 0. This ensures
+// that no real pod is placed on the node before the taint is set.
 func (f *fleet) taintNodes(ctx context.Context) error {
 	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
 	return f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
@@ -216,7 +220,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 	})
 }
 
-// forEachAgent calls do for every agent, with limited concurrency.
+// forEachAgent calls the given function for every agent, with limited concurrency.
 func (f *fleet) forEachAgent(ctx context.Context, do func(ctx context.Context, i int, a *simulatedAgent) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentCalls)
@@ -313,7 +317,8 @@ func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 	return left
 }
 
-// deleteNode deletes a node. It retries until the coordinator has noticed the end of the node's session.
+// deleteNode deletes a node. The coordinator refuses the deletion until it has noticed that the node's session has ended, so
+// deleteNode retries.
 func (f *fleet) deleteNode(ctx context.Context, name string) error {
 	for {
 		_, err := f.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})

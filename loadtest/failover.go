@@ -22,7 +22,7 @@ const (
 	MaxFailoverRounds = 100
 )
 
-// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see hosts.Possible.
+// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see hosts.CheckSupport.
 var LossKinds = []string{LossKill, LossHang, LossCut}
 
 // FailoverConfig configures a FailoverTest.
@@ -37,9 +37,9 @@ type FailoverConfig struct {
 	Kinds  []string
 	// Seed determines which nodes fail, and when.
 	Seed uint64
-	// Argv is a command that calls RunFailoverCluster. WriterArgv is the pods' command, which calls RunWriter.
+	// Argv is a command that calls RunFailoverCluster. WriterArgv is the command that the pods run. It must call RunWriter.
 	Argv, WriterArgv []string
-	// Discard removes the remains of the cluster in dir, including the directory.
+	// Discard removes everything that is left of the cluster in dir, and then the directory itself.
 	Discard func(ctx context.Context, dir string) error
 	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
 	TempDir string
@@ -84,9 +84,9 @@ func NewFailover(cfg FailoverConfig) (*FailoverTest, error) {
 	return t, t.cfg.check()
 }
 
-// Run runs the test and calls progress at each step. If ctx is canceled, it returns the completed rounds, or ErrNoData if there
-// are none. After a failure, it returns the completed rounds together with the error. The cluster is always removed, even if the
-// calling process is killed.
+// Run runs the test and calls the progress callback at each step. If ctx is canceled, it returns the results of the completed
+// rounds. If no round was completed by then, it returns ErrNoData. After a failure, it returns the completed rounds together with
+// the error. The cluster is always removed, even if the calling process is killed.
 func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress)) (result *FailoverResult, err error) {
 	cfg := &t.cfg
 	machine := thisMachine()
@@ -94,7 +94,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // needed if the child was killed
+	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // a killed child cannot clean up by itself
 	p, err := startChild(cfg.Argv, nil)
 	if err != nil {
 		return nil, err
@@ -130,7 +130,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	return result, failed
 }
 
-// collect reads messages from the cluster process until r has the given number of losses.
+// collect reads messages from the cluster process until r contains the results of the given number of rounds.
 func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
 		var s failoverMessage

@@ -26,17 +26,18 @@ import (
 )
 
 const (
-	// failoverLease is the lease TTL that Machines must configure on the coordinator.
+	// failoverLease is the lease TTL that an implementation of Machines must configure on the coordinator.
 	failoverLease = 5 * time.Second
-	// readyTimeout limits the wait for all nodes and pods to be Ready. moveTimeout limits the wait for a lost node's pods to be
-	// Ready on other nodes.
+	// readyTimeout is how long the test waits for all nodes and pods to become Ready. moveTimeout is how long it waits for the
+	// pods of a lost node to become Ready on other nodes.
 	readyTimeout = 2 * time.Minute
 	moveTimeout  = time.Minute
 	// podBatchSize is the number of pods per class that start together.
 	podBatchSize = 5
-	// staleWriteWindow is how long the test waits for writes by old instances after a node has recovered.
+	// staleWriteWindow is how long the test waits after a node has recovered. If an old pod instance is still running there, it
+	// writes to its journal during this time.
 	staleWriteWindow = 500 * time.Millisecond
-	// pollInterval is the time between checks of the journals and the watched state.
+	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
 	pollInterval = 10 * time.Millisecond
 )
 
@@ -77,14 +78,15 @@ type failoverMessage struct {
 // needsHosts reports whether any of the faults requires a simulated host per node.
 func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 
-// RunFailoverCluster implements the child process that runs the cluster and injects faults. When the test is complete or in is
-// closed, it stops the cluster and removes its directory.
+// RunFailoverCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
+// input is closed, it stops the cluster and removes the cluster's directory.
 func RunFailoverCluster(
 	ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error),
 	discard func(context.Context, string) error,
 ) (err error) {
 	pipe := make(chan os.Signal, 1)
-	// Survive SIGPIPE, to remove the cluster even if the parent has exited. Child processes would inherit signal.Ignore.
+	// Catch SIGPIPE, so that this process can still remove the cluster after the parent has exited. Do not use signal.Ignore,
+	// because child processes would inherit that setting.
 	signal.Notify(pipe, syscall.SIGPIPE)
 	var j failoverJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
@@ -120,7 +122,7 @@ func RunFailoverCluster(
 	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, tail[max(0, len(tail)-2048):])
 }
 
-// watchedPod combines a pod's state in the API with its journal.
+// watchedPod combines a pod's state in the API with its journal, the file to which the pod periodically writes.
 type watchedPod struct {
 	name, class, node string
 	epoch             int64
@@ -141,10 +143,11 @@ type failover struct {
 	// pods is keyed by UID.
 	pods  map[string]*watchedPod
 	nodes map[string]*musterv1.Node
-	// lost is the node that fails in this round. detectedAt is the time at which the API first showed it as not Ready, or 0.
+	// lost is the name of the node that fails in this round. detectedAt is the time at which the API first showed that node as
+	// not Ready. It is 0 until then.
 	lost       string
 	detectedAt time.Duration
-	// doubled counts the overlapping instances of fenced pods that earlier rounds reported.
+	// doubled is the total from earlier rounds of the cases in which two instances of a fenced pod ran at the same time.
 	doubled int
 }
 
@@ -226,7 +229,7 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods scales each failover class up to n pods. first is the number of pods that already exist.
+// createPods creates pods until each failover class has n pods. The parameter "first" is the number of pods per class that already exist.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
@@ -315,7 +318,8 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 }
 
-// waitFor polls cond, with f.mu held, until it returns an empty string or an error. On timeout, the error includes the last string.
+// waitFor calls cond repeatedly, with f.mu held. The callback returns a description of what is still pending. waitFor stops when
+// that description is empty or cond returns an error. If the wait times out, the error includes the last description.
 func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
 	end := time.Now().Add(limit)
 	for {
@@ -337,7 +341,8 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes and the given number of pods per class are Ready, and every pod has written to its journal.
+// waitReady waits until all nodes are Ready and each failover class has the given number of Ready pods. It also waits until every
+// pod has written to its journal.
 func (f *failover) waitReady(ctx context.Context, pods int) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
@@ -392,11 +397,12 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 			nodes = append(nodes, node)
 		}
 	}
-	slices.Sort(nodes) // map order would make the choice irreproducible
+	slices.Sort(nodes) // sort, so that the same seed always picks the same node
 	return nodes[r.IntN(len(nodes))]
 }
 
-// speedUpWrites makes the pods of a node write at fastWriteInterval until restore is called, even after they move.
+// speedUpWrites makes the pods of a node write to their journals every fastWriteInterval. The pods keep this interval even if
+// they move to another node. The returned function restores the normal interval.
 func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -506,7 +512,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
-	// Give old instances on the restored node time to write.
+	// If old pod instances are still running on the restored node, give them time to write to their journals.
 	if !sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

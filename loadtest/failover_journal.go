@@ -17,7 +17,7 @@ import (
 )
 
 // Pods normally write to their journal at the slow interval, to save CPU. Pods on the failing node use the fast interval during
-// the round. The test may miss an overlap of two instances that is shorter than the interval.
+// the round. If two instances of a pod run at the same time for less than one interval, the test may not notice.
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
@@ -32,8 +32,9 @@ func monotonic() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// RunWriter is the program of the pods in a failover test. Until ctx is canceled, it periodically appends the epoch, a random
-// instance ID and the time to the pod's journal, the file dir/uid.
+// RunWriter is the program that the pods of a failover test run. It periodically appends a line to the pod's journal, which is
+// the file dir/uid. Each line contains the epoch, a random ID of this instance, and the time. RunWriter returns when ctx is
+// canceled.
 func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	if filepath.Base(uid) != uid || uid == "." {
 		return fmt.Errorf("uid %q: this command only runs in the pods of a load test", uid)
@@ -74,11 +75,12 @@ type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// began collects the first entry of each instance. The caller clears it after reading.
+	// began is a list of the first journal entry of each instance. The caller clears the list after reading it.
 	began []journalEntry
 }
 
-// add processes the next entry. An instance overlaps if it writes after a later instance has started, or with an outdated epoch.
+// add processes the next journal entry. It marks an instance as overlapping in two cases: if the instance writes after a newer
+// instance has started, or if its epoch is outdated.
 func (w *overlapDetector) add(l journalEntry) {
 	if w.seen == nil {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
@@ -97,7 +99,7 @@ func (w *overlapDetector) add(l journalEntry) {
 	}
 }
 
-// journal incrementally reads the file that all instances of a pod append to.
+// journal reads a pod's journal file incrementally. All instances of the pod append to that file.
 type journal struct {
 	path   string
 	offset int64

@@ -19,7 +19,8 @@ const (
 	ClassFenced = "fenced"
 )
 
-// overloadThreshold is the CPU utilization above which results reflect the machine's limits rather than muster's.
+// overloadThreshold is the CPU utilization above which the machine counts as overloaded. The results then show the limits of the
+// machine, not the limits of muster.
 const overloadThreshold = 0.9
 
 // FailoverResult is the result of a failover test. Its JSON form always has the same keys.
@@ -40,7 +41,8 @@ type FailoverResult struct {
 	Interrupted bool `json:"interrupted"`
 	// Doubled counts the cases in which two instances of a fenced pod wrote concurrently. It must be 0.
 	Doubled int `json:"doubled_writers"`
-	// Overlapped counts the moves of fast pods in which an old instance wrote after the new one had started. The fast class allows this.
+	// Overlapped counts the moves during which a pod of the fast class briefly ran twice: its old instance still wrote after the
+	// new instance had started. The fast class allows this.
 	Overlapped int              `json:"overlapped_fast"`
 	Figures    []FailoverFigure `json:"figures"`
 	Losses     []Loss           `json:"losses"`
@@ -51,8 +53,9 @@ type FailoverFigure struct {
 	Kind  string `json:"kind"`
 	Class string `json:"class"`
 	Moves int    `json:"moves"`
-	// Detected, Bound and Ready are the times until the API showed the node's loss, the new binding and the Ready pod. Started is
-	// the time until the new instance's first write.
+	// Detected is the time until the API showed the loss of the node. Bound is the time until it showed the pod on a new node.
+	// Started is the time until the new instance first wrote to its journal. Ready is the time until the API showed the pod as
+	// Ready.
 	Detected Quantiles `json:"shown"`
 	Bound    Quantiles `json:"bound"`
 	Started  Quantiles `json:"started"`

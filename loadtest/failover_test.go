@@ -17,7 +17,7 @@ func TestDetectsOverlappingInstances(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		lines []journalEntry
-		// began lists the expected instances, and double is the number that overlap.
+		// The field "began" lists the expected instances. The field "double" is the expected number of overlapping instances.
 		began  []uint64
 		double int
 	}{

@@ -34,12 +34,12 @@ import (
 
 // fleetJob configures the process that runs the simulated agents.
 type fleetJob struct {
-	// Config is the path of an admin's client config, and CoordinatorPID identifies the process to measure. External replaces
-	// both if the test did not start the coordinator.
+	// Config is the path of an admin's client config. CoordinatorPID identifies the process to measure. If the test did not start
+	// the coordinator, External is set instead of these two fields.
 	Config         string
 	CoordinatorPID int
 	External       *clientconfig.Context
-	// Pods is per agent, and Probes (1 to 3) is per pod.
+	// Pods is the number of pods per agent. Probes is the number of probes per pod, from 1 to 3.
 	Agents, Pods, Probes     int
 	Period, Warmup, Duration time.Duration
 	// LeaseTTL is the coordinator's lease TTL, and Guard is the address of the fake guard. The guard runs in the parent process,
@@ -48,12 +48,12 @@ type fleetJob struct {
 	Guard    string
 	Runs     int
 	Seed     uint64
-	// Churn and Restart enable the phases that follow the steady-state runs; see fleet.churn and fleet.restart.
+	// Churn and Restart enable two optional phases, which run after the steady-state measurements. See fleet.churn and fleet.restart.
 	Churn, Restart bool
 }
 
-// fleetUpdate is a message to the agents' process during the restart phase. It has either the new coordinator's PID, or
-// Recovered, which means that a watcher has received all verdicts again.
+// fleetUpdate is a message that the agents' process receives during the restart phase. One of its fields is set. CoordinatorPID
+// is the PID of the new coordinator. Recovered means that a watcher has received all probe verdicts again.
 type fleetUpdate struct {
 	CoordinatorPID int  `json:",omitempty"`
 	Recovered      bool `json:",omitempty"`
@@ -63,12 +63,14 @@ type fleetUpdate struct {
 type fleetMessage struct {
 	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External describes the external coordinator. Refused is sent instead, with the reason, if the test can't use that coordinator.
+	// External describes the external coordinator. If the test can't use that coordinator, Refused is set instead and contains
+	// the reason.
 	External *ExternalCoordinator `json:",omitempty"`
 	Refused  string               `json:",omitempty"`
 	Sample   *IngestSample        `json:",omitempty"`
 	Run      *ingestRun           `json:",omitempty"`
-	// Churned and Restarted are the results of those phases. Kill requests that the parent kill and restart the coordinator.
+	// Churned and Restarted are the results of the churn and restart phases. If Kill is true, the parent process must kill and
+	// restart the coordinator.
 	Churned   *churnStats   `json:",omitempty"`
 	Kill      bool          `json:",omitempty"`
 	Restarted *restartStats `json:",omitempty"`
@@ -84,7 +86,8 @@ type IngestSample struct {
 	// Changes is the number of verdict changes that reached the watcher. WatcherP50 and WatcherMax are their latency in ms.
 	Changes                int64
 	WatcherP50, WatcherMax float64
-	// At is the time since the first sample, in seconds. Run counts from 1, and is 0 outside the measuring phase.
+	// At is the time since the first sample, in seconds. Run is the number of the current measurement, starting at 1. It is 0
+	// outside the measuring phase.
 	At    float64
 	Phase string
 	Run   int
@@ -95,10 +98,10 @@ type ingestRun struct {
 	Seconds           float64
 	Offered, Ingested int64
 	CPU               time.Duration
-	// CPUSeconds is the elapsed time over which CPU was measured.
+	// CPUSeconds is the wall-clock duration of the interval that the CPU field covers.
 	CPUSeconds float64
 	RSS, Anon  int64
-	// Writes is the increase of the store's revision.
+	// Writes is the number of writes to the store, measured as the increase of the store's revision.
 	Writes  int64
 	Watcher watcherTimes
 }
@@ -109,10 +112,11 @@ type coordinatorJob struct {
 	LeaseTTL    time.Duration
 }
 
-// RunCoordinator implements the child process that runs the coordinator under test. It reads its job from in and writes one line
-// to out when the coordinator is serving. When in is closed, it stops the coordinator and removes the data directory.
+// RunCoordinator implements the child process that runs the coordinator under test. It reads its job from the reader, and writes
+// one line to the writer when the coordinator is serving. When the reader is closed, it stops the coordinator and removes the
+// data directory.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
-	signal.Ignore(syscall.SIGPIPE) // remove the directory even if the parent has exited
+	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the directory
 	var j coordinatorJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -141,11 +145,14 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	return errors.Join(g.Wait(), os.RemoveAll(dir))
 }
 
-// agentsGCPercent is GOGC for the simulated agents. It is high because, unlike real agents, they share CPUs with the coordinator.
+// agentsGCPercent is GOGC for the simulated agents. Unlike real agents, they share CPUs with the coordinator. A high value makes
+// garbage collection rare, which leaves more CPU time for the coordinator.
 const agentsGCPercent = 400
 
-// pauseGC disables garbage collection until release is called. A memory limit of at least a third of the machine still applies.
-// With 5,000 agents, a collection delays renewals by a second, and the coordinator would mark nodes as unreachable.
+// pauseGC disables garbage collection until the returned function is called. With 5,000 agents, a collection delays lease
+// renewals by a second, and the coordinator would then mark nodes as unreachable.
+//
+// A collection still runs if the process reaches a memory limit. That limit is at least a third of the machine's memory.
 func pauseGC() (release func()) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -157,9 +164,10 @@ func pauseGC() (release func()) {
 	}
 }
 
-// RunAgents implements the child process that runs the simulated agents. It reads its job from in and writes measurements to out.
+// RunAgents implements the child process that runs the simulated agents. It reads its job from the reader, and writes
+// measurements to the writer.
 func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Ignore(syscall.SIGPIPE) // clean up an external coordinator even if the parent has exited
+	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to clean up an external cluster
 	var j fleetJob
 	ctx, cancel, more, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -205,7 +213,8 @@ type fleet struct {
 	updates <-chan []byte
 	watcher *watcher
 	unwatch context.CancelFunc
-	// changing has the probes whose verdicts the test toggles, at most one per agent. They produce no attempts.
+	// changing contains at most one probe per agent. The test repeatedly flips the verdicts of these probes. It does not simulate
+	// attempts for them.
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
@@ -219,8 +228,10 @@ type fleet struct {
 	label string
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
-	// metrics reads an external coordinator's metrics, and is nil if they are unavailable. needsCleanup is set after
-	// checkExternal has found no name conflicts, so cleanUp can't delete another test's objects.
+	// metrics reads an external coordinator's metrics. It is nil if the metrics are unavailable.
+	//
+	// needsCleanup is set only after checkExternal has confirmed that the test's names are unused. This prevents cleanUp from
+	// deleting the objects of another test.
 	metrics      *metricsClient
 	needsCleanup bool
 	offered      atomic.Int64
@@ -289,10 +300,10 @@ func (f *fleet) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// runPhases runs the warm-up, the steady-state runs, and the optional churn and restart phases.
+// runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release := func() {}
-	if f.job.Churn { // the fleet test requires a steady state without store writes
+	if f.job.Churn { // a GC pause could cause store writes, and the fleet test expects none in the steady state
 		release = pauseGC()
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
@@ -342,7 +353,7 @@ const testNamespace = "loadtest"
 
 func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
 
-// join obtains a certificate for each agent with a join token, like a real node.
+// join uses join tokens to obtain a certificate for each agent, as real agents do.
 func (f *fleet) join(ctx context.Context) error {
 	for from := 0; from < f.job.Agents; from += maxTokenUses {
 		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
@@ -479,8 +490,8 @@ func (f *fleet) createPod(ctx context.Context, i int) error {
 	})
 }
 
-// uninterrupted sends a write request unless ctx is already canceled. It then ignores cancellation, because an abandoned request
-// could take effect after the cleanup.
+// uninterrupted sends a write request that cannot be canceled once it has started. A canceled request might still take effect
+// later, after the test has cleaned up. If ctx is already canceled, the request is not sent.
 func uninterrupted(ctx context.Context, request func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -490,7 +501,7 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout limits requests that ignore cancellation.
+// requestTimeout is the timeout of the requests that cannot be canceled. See uninterrupted.
 const requestTimeout = 30 * time.Second
 
 // assigned returns the number of pods on all agents.
@@ -532,7 +543,7 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 	return peak, nil
 }
 
-// measure performs one run of the configured duration.
+// measure measures the coordinator once, for the configured duration.
 func (f *fleet) measure(ctx context.Context) (*ingestRun, error) {
 	f.watcher.reset()
 	revision, taken, err := f.counters(ctx)

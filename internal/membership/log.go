@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// logWriter forwards memberlist's log to slog. It lowers each level by one, because memberlist recovers from its errors.
+// logWriter forwards memberlist's log to slog. It logs errors as warnings, and warnings at info level, because memberlist
+// recovers from its errors.
 //
-// Unauthenticated peers can trigger log lines, so only maxLines per minute are logged above debug level. The first line of the
-// next minute includes the number of suppressed lines.
+// Unauthenticated peers can trigger log lines. To prevent a flood, at most maxLines lines per minute are logged above debug
+// level. The first line of the next minute includes the number of suppressed lines.
 type logWriter struct {
 	log *slog.Logger
 
@@ -24,7 +25,8 @@ type logWriter struct {
 // maxLines limits the lines logged per minute above debug level.
 const maxLines = 10
 
-// admit reports whether the rate limit allows another line. At the start of a minute, it also returns the number of suppressed lines.
+// admit reports whether the rate limit allows another line. For the first line of a new minute, it also returns the number of
+// lines that were suppressed in the previous minute.
 func (w *logWriter) admit(now time.Time) (ok bool, left int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

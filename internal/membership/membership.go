@@ -35,13 +35,15 @@ import (
 )
 
 const (
-	// minRejoin and maxRejoin bound the backoff between join attempts. memberlist forgets dead members, so they must rejoin actively.
+	// minRejoin and maxRejoin are the shortest and the longest delay between two attempts to join the cluster. memberlist stops
+	// contacting a member that it has declared dead, so that member has to join again by itself.
 	minRejoin, maxRejoin = time.Second, 30 * time.Second
-	// maxSeeds limits the randomly chosen seeds that one join attempt contacts.
+	// maxSeeds is the maximum number of seed addresses that one attempt to join contacts. The seeds are chosen at random.
 	maxSeeds = 5
-	// leaveTimeout limits each of the two broadcasts during a graceful shutdown.
+	// leaveTimeout is the timeout of each of the two broadcasts that a member sends during a graceful shutdown.
 	leaveTimeout = time.Second
-	// Members that died or left stay listed for departedRetention. maxDeparted limits their number.
+	// A member that died or left stays in the member list for the duration departedRetention. The list keeps at most maxDeparted
+	// such members.
 	departedRetention = time.Hour
 	maxDeparted       = 10_000
 )
@@ -81,7 +83,8 @@ type Member struct {
 	Since time.Time
 }
 
-// Change describes a member after its state or metadata has changed. A quick restart only shows as a new Meta.Run.
+// Change describes a member after its state or metadata has changed. If a member restarts quickly, its state stays Alive, and the
+// restart is visible only as a new value of Meta.Run.
 type Change struct{ Member }
 
 // Config configures the local member.
@@ -92,15 +95,17 @@ type Config struct {
 	Cluster string
 	// Key encrypts the gossip: 16, 24 or 32 bytes.
 	Key []byte
-	// Sockets are the gossip sockets. New takes ownership and closes them on failure. They are unused if Transport is set.
+	// Sockets are the gossip sockets. New takes ownership of them, and closes them if it fails. The sockets are not used if
+	// Transport is set.
 	Sockets *Sockets
-	// Advertise is the IP address or host name at which peers reach this member. A name is resolved once. The default is the
-	// address of Sockets, which must then not be 0.0.0.0 or [::].
+	// Advertise is the IP address or host name at which peers reach this member. A host name is resolved only once. If Advertise
+	// is empty, the address of Sockets is used. In that case, Sockets must not be bound to 0.0.0.0 or [::].
 	Advertise string
 	// Meta is published to the other members. This package sets its Run and Leaving fields.
 	Meta Meta
-	// Seeds, if not nil, returns the HOST:PORT addresses to join. It is called at least every 30 s. An agent returns the
-	// coordinators. A coordinator also returns its last known agents, because they may not notice that it restarted.
+	// Seeds, if not nil, returns the HOST:PORT addresses through which this member joins the cluster. It is called at least every
+	// 30 s. On an agent, it returns the addresses of the coordinators. On a coordinator, it also returns the addresses of the
+	// last known agents, because the agents may not notice that the coordinator has restarted.
 	Seeds func() []string
 	// Transport replaces the network in tests. Run closes it before returning.
 	Transport memberlist.Transport
@@ -108,8 +113,8 @@ type Config struct {
 
 // Deps are the dependencies of a Membership.
 type Deps struct {
-	// Changed, if not nil, is called from one goroutine for each change of another member, in order. It may block without
-	// delaying gossip. Pending changes of the same member are merged into the latest one.
+	// Changed, if not nil, is called whenever another member changes. The calls are made in order from one goroutine, and they
+	// may block without delaying gossip. If several changes of the same member are waiting, only the latest change is delivered.
 	Changed func(Change)
 	// Guard queries the guard at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string) GuardResult
@@ -125,17 +130,17 @@ type Membership struct {
 	exchange *exchange
 
 	mu sync.Mutex
-	// list is nil unless Run is active.
+	// list is set only while Run is running.
 	list    *memberlist.Memberlist
 	leaving bool
 	members map[string]Member
-	// largest is the peak size of members, recorded before each pruning.
+	// largest is the highest number of entries that the members map has had. The prune method updates it before removing entries.
 	largest int
-	// pending lists the members with undelivered changes, without duplicates, oldest first.
+	// pending lists the members whose changes have not been passed to Deps.Changed yet, oldest first. Each member appears at most once.
 	pending  []string
 	conflict nameConflict
-	wake     chan struct{} // capacity 1
-	rejoin   chan struct{} // signalled by Rejoin; capacity 1
+	wake     chan struct{} // has capacity 1
+	rejoin   chan struct{} // Rejoin signals this channel, which has capacity 1
 }
 
 // New validates cfg and returns a Membership. The caller must call either Run or Close.
@@ -251,7 +256,8 @@ func (m *Membership) Run(ctx context.Context) error {
 	return err
 }
 
-// leave leaves the cluster gracefully. It first publishes Meta.Leaving, because memberlist reports a leave and a crash in the same way.
+// leave leaves the cluster gracefully. It first publishes Meta.Leaving. The other members need this flag to distinguish a
+// shutdown from a crash, because memberlist reports both in the same way.
 func (m *Membership) leave(list *memberlist.Memberlist) {
 	m.mu.Lock()
 	m.leaving, m.list = true, nil
@@ -273,8 +279,10 @@ func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the seeds at startup and whenever no seed is alive. Even after a success, it repeats the join with backoff for
-// about 30 s. If this member restarted at a new address, peers reject it until they have declared the old address dead.
+// keepJoined joins the cluster through the seeds. It does so at startup and whenever no seed is alive.
+//
+// Even after a successful join, it keeps joining for about 30 s, with backoff. This is needed if this member has restarted at a
+// new address, because peers reject the new address until they have declared the old address dead.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause, saw := minRejoin, false
 	for {
@@ -341,7 +349,8 @@ func (m *Membership) Members() []Member {
 	return slices.SortedFunc(maps.Values(m.members), func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
 }
 
-// size returns the peak number of members. The stream limit uses the peak so that the full member list still fits after a long partition.
+// size returns the highest number of members seen so far. The size limit of incoming streams is based on this number. The current
+// number could be too low after a long partition, and a peer's full member list would then exceed the limit.
 func (m *Membership) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -356,7 +365,7 @@ func (m *Membership) Member(name string) (Member, bool) {
 	return member, ok
 }
 
-// ping pings a member. An empty address defaults to the one in the member list.
+// ping pings a member. If address is empty, it uses the address from the member list.
 func (m *Membership) ping(name, address string) (time.Duration, error) {
 	m.mu.Lock()
 	list := m.list
@@ -374,7 +383,8 @@ func (m *Membership) ping(name, address string) (time.Duration, error) {
 	return list.Ping(name, net.UDPAddrFromAddrPort(at))
 }
 
-// prune removes members that died or left more than departedRetention ago. It keeps at most the maxDeparted most recent ones.
+// prune removes members that died or left more than departedRetention ago. If more than maxDeparted departed members remain, it also
+// removes the oldest of them.
 func (m *Membership) prune(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -44,7 +44,8 @@ type member struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	// Let memberlist's last probes time out. The fake clock stops when the test returns.
+	// Wait until memberlist's last probes have timed out. They could not time out later, because the fake clock stops when the
+	// test returns.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
 	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
@@ -124,7 +125,7 @@ func (m *member) history(name string) []Change {
 	return of
 }
 
-// until polls ok until it returns true, and returns the elapsed fake time.
+// until calls the function ok repeatedly until ok returns true. It returns the time that has passed on the fake clock.
 func until(t *testing.T, within time.Duration, what string, ok func() bool) time.Duration {
 	t.Helper()
 	start := time.Now()
@@ -735,7 +736,7 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 			t.Parallel()
 			start := time.Now()
 			got := QueryGuard(t.Context(), row.address)
-			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // a busy machine can time out
+			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // the query can time out on a busy machine
 				start = time.Now()
 				got = QueryGuard(t.Context(), row.address)
 			}

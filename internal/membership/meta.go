@@ -16,7 +16,8 @@ type Meta struct {
 	Run string `json:"n,omitempty"`
 	// Zone is the failure domain. All members with an empty Zone share one domain.
 	Zone string `json:"z,omitempty"`
-	// Guard, API and HTTP are the HOST:PORT addresses of a node's guard, a coordinator's gRPC API, and the HTTPS server.
+	// Guard, API and HTTP are HOST:PORT addresses. Guard is the address of a node's guard, API is the address of a coordinator's
+	// gRPC API, and HTTP is the address of the HTTPS server.
 	Guard string `json:"g,omitempty"`
 	API   string `json:"a,omitempty"`
 	HTTP  string `json:"h,omitempty"`

@@ -24,13 +24,15 @@ const (
 	maxPacket = 1 << 16
 	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the process is starved of CPU.
 	receiveBuffer = 2 << 20
-	// maxStreamBytes limits the total size of all incoming streams. memberlist buffers a message before authenticating it, and
-	// allocates up to three times its length. The state of 5,000 members needs at most 3.6 MB.
+	// maxStreamBytes limits the total size of all incoming streams. The limit is needed because memberlist buffers a message
+	// before authenticating it, and allocates up to three times the length of the message. A list of 5,000 members takes at most
+	// 3.6 MB.
 	maxStreamBytes = 12 << 20
 	// streamCost is the fixed overhead of a stream, in bytes.
 	streamCost = 16 << 10
-	// An incoming stream carries the sender's member list. It is limited to streamBase bytes plus streamPerMember for each known
-	// member. A new member of a large cluster receives the list over its outgoing join stream, which has no limit.
+	// An incoming stream carries the sender's member list. The stream is limited to streamBase bytes, plus streamPerMember bytes
+	// for each known member. A new member knows few peers, but can still join a large cluster. It receives the list over an
+	// outgoing stream, and outgoing streams have no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond
@@ -93,8 +95,9 @@ func (s *Sockets) Close() {
 	s.udp.Close()
 }
 
-// transport implements memberlist.Transport and allocates only the size of each datagram. memberlist's default transport
-// allocates 64 KiB per datagram, which cost a third of an agent's CPU time in a cluster of 100 nodes.
+// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram contains.
+// memberlist's default transport allocates 64 KiB per datagram. In a cluster of 100 nodes, those allocations took a third of an
+// agent's CPU time.
 type transport struct {
 	*Sockets
 	log     *log.Logger
@@ -118,7 +121,7 @@ func newTransport(s *Sockets, log *log.Logger, members func() int) *transport {
 	return t
 }
 
-// receive passes datagrams to memberlist until Shutdown. While memberlist is busy, they queue in the socket buffer.
+// receive passes datagrams to memberlist until Shutdown is called. While memberlist is busy, new datagrams wait in the socket buffer.
 func (t *transport) receive() {
 	buf := make([]byte, maxPacket)
 	for {

@@ -18,8 +18,8 @@ const (
 	pingInterval = 150 * time.Millisecond
 	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
 	resendInterval = 250 * time.Millisecond
-	// maxRequests limits outgoing requests in flight; more fail with ErrBusy. maxChecks limits the concurrent checks for other
-	// members; further requests are dropped.
+	// maxRequests limits the number of outgoing requests in flight. Requests above this limit fail with ErrBusy. maxChecks limits
+	// the number of checks that this member runs concurrently for other members. Incoming requests above this limit are dropped.
 	maxRequests, maxChecks = 256, 16
 	// maxCachedResults is the number of results that a witness caches to answer resent requests.
 	maxCachedResults = 256
@@ -39,8 +39,8 @@ var (
 type Request struct {
 	// Node is the member's name.
 	Node string
-	// Gossip and Guard are the HOST:PORT addresses of the node's agent and guard. An empty Gossip defaults to the address in the
-	// member list. If Guard is empty, the guard is not queried and counts as silent.
+	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used. Guard is the
+	// HOST:PORT address of the node's guard. If it is empty, the guard is not queried and is reported as GuardSilent.
 	Gossip, Guard string
 }
 
@@ -67,7 +67,8 @@ type exchange struct {
 	mu sync.Mutex
 	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
 	waiting map[uint64]chan Reachability
-	// results caches the result of each incoming request. The value is nil while the check runs. recent lists the keys, oldest first.
+	// results caches the result of each incoming request. An entry is nil while its check is still running. The slice recent
+	// lists the keys of this map, oldest first.
 	results  map[requestKey]*Reachability
 	recent   []requestKey
 	checking int
@@ -112,8 +113,8 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	return result
 }
 
-// Ask has another member, the witness, run Check and returns its result. It blocks until the response arrives or ctx is done. The
-// witness needs up to 600 ms. Errors include ErrNotMember, ErrBusy and ErrNoAnswer.
+// Ask sends a request to another member, called the witness. The witness runs Check, which takes up to 600 ms, and Ask returns
+// the result. Ask blocks until the response arrives or ctx is done. Its errors include ErrNotMember, ErrBusy and ErrNoAnswer.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
 	witness, ok := m.Member(member)
 	m.mu.Lock()
@@ -149,7 +150,7 @@ func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	if len(a.waiting) >= maxRequests {
 		return 0, nil, ErrBusy
 	}
-	id := rand.Uint64() // random, because a witness may have cached IDs from before this process restarted
+	id := rand.Uint64() // a counter could repeat IDs that a witness cached before this process restarted
 	a.waiting[id] = make(chan Reachability, 1)
 	return id, a.waiting[id], nil
 }
@@ -226,8 +227,9 @@ func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
 	}
 }
 
-// begin returns the cached result of a request, or check == true if the caller must run the check and then call finish. It
-// returns neither if the check is already running or maxChecks is reached.
+// begin decides how to handle an incoming request. If the result is cached, it returns that result. If it returns check == true,
+// the caller must run the check and then call finish. It returns nil and false if the same check is already running, or if
+// maxChecks checks are running.
 func (a *exchange) begin(msg message) (known *Reachability, check bool) {
 	q := requestKey{msg.From, msg.ID}
 	a.mu.Lock()

@@ -17,12 +17,13 @@ import (
 type mutant struct {
 	// rule is the rule of docs/probes.md that the fault violates, or "fence".
 	rule string
-	// The fault replaces the text original with replacement. original must occur exactly once in file.
+	// The fault is a text substitution in a file. The original text must occur exactly once in that file.
 	file, original, replacement string
 }
 
-// suites selects the tests that must detect a fault in each package. run is a -run pattern that excludes slow tests. rapid marks
-// packages with property tests, which need a flag to suppress their failure files.
+// suites selects, for each package, the tests that must detect a fault. The run field is a pattern for "go test -run" that
+// excludes slow tests. The rapid field is true if the package has property tests. Such tests need an extra flag so that they do
+// not write failure files.
 var suites = map[string]struct {
 	run   string
 	rapid bool
@@ -34,7 +35,7 @@ var suites = map[string]struct {
 	"coordinator/lease": {run: "Deleted"},
 }
 
-// mutantTimeout limits building and testing one mutant, because a fault may cause a hang.
+// mutantTimeout limits the time to build and test one mutant, because a fault may make a test hang.
 const mutantTimeout = 2 * time.Minute
 
 func TestEveryMutantIsDetected(t *testing.T) {
@@ -66,8 +67,8 @@ func TestEveryMutantIsDetected(t *testing.T) {
 	}
 }
 
-// chapter returns the group of a rule. Rules in chapters 3 and 5 are grouped by section (5.2 for 5.2.9), and others by chapter (8
-// for 8.5).
+// chapter returns the group to which a rule belongs. In chapters 3 and 5, each section is a group, so rule 5.2.9 is in group 5.2.
+// Every other chapter is a single group, so rule 8.5 is in group 8.
 func chapter(rule string) string {
 	parts := strings.Split(rule, ".")
 	if parts[0] != "3" && parts[0] != "5" || len(parts) < 2 {

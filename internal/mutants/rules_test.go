@@ -44,8 +44,8 @@ var (
 	leadingNumber = regexp.MustCompile(`^[0-9]+(\.[0-9]+)*\b`)
 )
 
-// citedRules returns the rule numbers that a test file cites. A citation is a line of a test's doc comment that starts with
-// "Rule", or a number at the start of a string literal.
+// citedRules returns the rule numbers that a test file cites. A test can cite a rule in its doc comment, on a line that starts
+// with "Rule". A number at the start of a string literal also counts as a citation.
 func citedRules(t *testing.T, path string) (all []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)

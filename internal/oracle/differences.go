@@ -8,11 +8,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// difference is an error that, by design, only muster or only Kubernetes reports.
+// difference is an intended difference in validation: an error that only muster or only Kubernetes reports.
 type difference struct {
-	// ours is set if muster reports the error.
+	// ours is true if only muster reports the error, and false if only Kubernetes does.
 	ours bool
-	// path has no list indexes. A leading * matches any prefix.
+	// path is the field path of the error, without list indexes. A leading * matches any prefix.
 	path string
 	kind spec.ErrorKind
 	why  string
@@ -38,7 +38,8 @@ var differences = []difference{
 	{true, "spec.volumes.projected.sources.secret.name", spec.Invalid, "no object can have such a name"},
 }
 
-// pathRewrites maps muster's error paths to those of Kubernetes, which often names a list instead of its item.
+// pathRewrites converts the field paths in muster's errors to the paths that Kubernetes uses. Kubernetes often reports the path
+// of a whole list where muster reports the path of one item.
 var pathRewrites = []struct {
 	ours *regexp.Regexp
 	as   string
@@ -88,8 +89,10 @@ var (
 	owner  = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
-// Compare returns the errors of Kubernetes (wanted) that muster misses, and the extra errors of muster (got). It skips intended
-// differences. If both reject a volume or a variable's source as a whole, errors inside it are not compared.
+// Compare compares the errors of Kubernetes, passed as wanted, with the errors of muster, passed as got. It returns the errors
+// that only Kubernetes reports, and the errors that only muster reports. It skips intended differences.
+//
+// If both systems reject a whole volume, or the whole source of an environment variable, the errors in its fields are not compared.
 func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
 		got[i] = withKubernetesPath(got[i])
@@ -113,13 +116,15 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 			// Kubernetes treats an invalid volume as undeclared.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
-			// Kubernetes repeats the error of a limit for the request that defaults to it.
+			// A missing request defaults to the limit. If the limit is invalid, Kubernetes therefore reports the error for the
+			// request too.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
 			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):
 			return slices.ContainsFunc(got, func(g FieldError) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
 		case strings.Contains(f.text, duplicatePaths):
-			// Kubernetes allows duplicate paths except in projected volumes. There, muster reports other errors in the path first.
+			// Kubernetes rejects duplicate paths only in projected volumes. If such a path also has another error, muster reports
+			// only that other error.
 			return !strings.HasSuffix(f.Path, ".projected") || both(func(g FieldError) bool { return strings.HasPrefix(g.Path, f.Path+".") })
 		}
 		return false

@@ -42,7 +42,8 @@ type FieldError struct {
 
 func (f FieldError) same(g FieldError) bool { return f.Path == g.Path && f.Kind == g.Kind }
 
-// Kubernetes defaults and validates a new pod like the Kubernetes API server. It returns the pod with defaults, and its errors.
+// Kubernetes applies defaults to a new pod and validates it, as the Kubernetes API server does. It returns the resulting pod and
+// the validation errors.
 func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	corev1api.SetObjectDefaults_Pod(p)
@@ -72,7 +73,7 @@ var kinds = map[field.ErrorType]spec.ErrorKind{
 	field.ErrorTypeTooMany: spec.TooMany, field.ErrorTypeTypeInvalid: spec.Invalid, field.ErrorTypeNotFound: spec.NotFound,
 }
 
-// Muster decodes, defaults and validates a pod with muster's code.
+// Muster uses muster's code to decode a pod, apply its defaults and validate it.
 func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	p.APIVersion, p.Kind = "v1", "Pod"

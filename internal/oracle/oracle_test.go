@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// golden stores pods and their errors for the tests of internal/manifest, which cannot import Kubernetes.
+// golden is the path of a file with sample pods and their validation errors. The tests of internal/manifest read this file,
+// because they cannot import Kubernetes.
 const golden = "../manifest/testdata/oracle.jsonl"
 
 var update = flag.Bool("update", false, "regenerate "+golden)

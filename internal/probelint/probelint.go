@@ -1,5 +1,6 @@
-// Package probelint finds probe settings that are valid but likely to cause problems, for "muster probe lint". It is pure. Its
-// rules prefer missing a problem to raising a false alarm.
+// Package probelint implements the checks of "muster probe lint". It finds probe settings that are valid but likely to cause
+// problems. The package does no I/O. Its rules are cautious: they avoid false alarms, even if they miss some problems as a
+// result.
 package probelint
 
 import (
@@ -20,7 +21,7 @@ type Warning struct {
 	// Rule is the name of the rule. Path is the Kubernetes path of the field.
 	Rule, Path string
 	Container  string
-	// Message describes the problem, and Fix the remedy.
+	// Message describes the problem. Fix describes how to solve it.
 	Message, Fix string
 }
 
@@ -29,7 +30,8 @@ func (f Warning) String() string { return f.Path + ": " + f.Message + " (" + f.R
 
 // The thresholds of the rules.
 const (
-	// An initial delay above longDelay, or a failure threshold of manyFailures or more, suggests a missing startup probe.
+	// A container probably needs a startup probe if its liveness probe has an initial delay above longDelay, or a failure
+	// threshold of at least manyFailures.
 	longDelay    = 30 * time.Second
 	manyFailures = 10
 	// slowRestart is the longest acceptable time until a hung container is restarted.
@@ -46,8 +48,8 @@ type Measured struct {
 	LimitShare float64
 }
 
-// Pod checks all probes of a pod spec. The parameter "at" is the field path of the spec. The optional callback measured returns
-// the observations of a probe in a running pod.
+// Pod checks all probes of a pod spec. The parameter "at" is the field path of the spec. The callback "measured" may be nil.
+// Otherwise it returns the observations of a probe in a running pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -90,7 +92,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // 1 s is Kubernetes' minimum for both
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // Kubernetes' minimum timeout and period are both 1 s
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")
@@ -110,7 +112,7 @@ func timeToFail(p *spec.Probe) time.Duration {
 	return time.Duration(max(p.FailureThreshold, 1)) * p.Period
 }
 
-// dependencies are URL path segments that suggest a check of other services.
+// dependencies lists URL path segments. A probe whose path contains one of these segments probably checks other services.
 var dependencies = []string{"ready", "readyz", "readiness", "db", "database", "deps", "dependencies", "backend", "upstream", "downstream",
 	"redis", "postgres", "mysql", "mongo", "kafka", "deep", "full"}
 

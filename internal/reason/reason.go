@@ -17,7 +17,8 @@ const (
 	NodeQuarantined = "NODE_BARRED"
 	LeaseSealed     = "LEASE_SEALED"
 	SessionStale    = "SESSION_STALE"
-	// NodeExists rejects a join token for an existing node. Revoked rejects the certificate of a deleted node.
+	// NodeExists means that a join token was rejected because the node already exists. Revoked means that a certificate was
+	// rejected because its node was deleted.
 	NodeExists = "NODE_EXISTS"
 	Revoked    = "CERTIFICATE_REVOKED"
 	// NotRunning and CannotStart are errors of exec. CannotConnect is an error of port forwarding.
@@ -29,7 +30,7 @@ const (
 	DisruptionBudget = "DISRUPTION_BUDGET"
 	NoOtherNode      = "NO_OTHER_NODE"
 	Finished         = "FINISHED"
-	// RunsOnce refuses the move of a started pod with restartPolicy Never.
+	// RunsOnce means that a pod cannot be moved, because it has already started and its restartPolicy is Never.
 	RunsOnce = "RUNS_ONCE"
 	// ImageFailed is any error of a node's image store other than ImageNotFound and ImageInUse.
 	ImageFailed   = "IMAGE_FAILED"

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// queue limits the pending datagrams and the pending connections of an endpoint.
+// queue is the capacity of an endpoint's two queues, one for incoming datagrams and one for incoming connections.
 const queue = 1024
 
 // Network connects endpoints. Create it with New inside the synctest bubble.
@@ -39,8 +39,8 @@ func New(delay time.Duration) *Network {
 	return &Network{delay: delay, endpoints: map[string]*Endpoint{}, streams: map[*stream]bool{}}
 }
 
-// Cut blocks all traffic between a and b if between(a, b) or between(b, a) is true. It replaces the previous partition, and nil
-// removes it.
+// Cut partitions the network. Two addresses a and b cannot communicate if the given function returns true for (a, b) or for (b,
+// a). Each call replaces the previous partition. Cut(nil) removes the partition.
 func (n *Network) Cut(between func(a, b string) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -141,7 +141,8 @@ func (e *Endpoint) PacketCh() <-chan *memberlist.Packet { return e.packets }
 // StreamCh implements memberlist.Transport.
 func (e *Endpoint) StreamCh() <-chan net.Conn { return e.streams }
 
-// DialTimeout implements memberlist.Transport. It times out across a partition, and is refused if the address has no endpoint.
+// DialTimeout implements memberlist.Transport. It times out if a partition separates the two addresses. The connection is refused
+// if no endpoint listens at the target address.
 func (e *Endpoint) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	conn, err := e.dial(to)
 	if errors.Is(err, errSevered) {

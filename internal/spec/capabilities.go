@@ -34,8 +34,9 @@ func capabilitySet(names []string) (set CapabilitySet) {
 	return set
 }
 
-// EffectiveCapabilities returns a container's bounding set. Starting from DefaultCapabilities, it first applies ALL in either
-// list, then adds the named capabilities, then drops the named ones.
+// EffectiveCapabilities returns a container's capability bounding set. It starts with DefaultCapabilities. It first applies the
+// wildcard ALL, if either list contains it. It then adds the capabilities named in the add list, and finally removes the
+// capabilities named in the drop list.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	set := capabilitySet(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {

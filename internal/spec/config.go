@@ -42,7 +42,8 @@ type Secret struct {
 // AnnotationUnreadable explains to clients why the data of a ConfigMap or Secret cannot be read. It is never stored.
 const AnnotationUnreadable = "muster.dev/unreadable"
 
-// Unreadable returns the error message if the stored record could not be read, in which case m has no data. Otherwise it returns "".
+// Unreadable returns an error message if the stored record of m could not be read. In that case, m has no data. It returns "" for
+// a readable ConfigMap.
 func (m *ConfigMap) Unreadable() string { return m.Annotations[AnnotationUnreadable] }
 
 // ConfigKey names a ConfigMap or Secret.
@@ -198,7 +199,8 @@ type ResourceRef struct {
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is the unit of the result, in thousandths of a core or byte. The result is rounded up. Zero means 1000.
+	// DivisorMilli is the number by which the request or limit is divided, in thousandths of a core or byte. The result is
+	// rounded up. A value of zero means 1000.
 	DivisorMilli int64
 }
 
@@ -225,9 +227,10 @@ const DefaultFileMode = 0o644
 
 // Files is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically when a source changes.
 type Files struct {
-	// Kind is FilesConfigMap, FilesSecret or FilesDownwardAPI, each with one source of that kind, or FilesProjected.
+	// Kind is FilesConfigMap, FilesSecret, FilesDownwardAPI or FilesProjected. A projected volume may have several sources. Any
+	// other volume has exactly one source, which has the same kind as the volume.
 	Kind string
-	// DefaultMode is the files' mode, 0 to 0777; 0 means DefaultFileMode.
+	// DefaultMode is the mode of the files, between 0 and 0777. A value of 0 means DefaultFileMode.
 	DefaultMode int32
 	// Sources is limited to 64 entries.
 	Sources []FileSource
@@ -241,7 +244,8 @@ type FileSource struct {
 	Name string
 	// Optional allows the object, or a key listed in Items, to be missing.
 	Optional bool
-	// Items selects up to 1,000 keys. The default is all keys, except that FilesDownwardAPI has no default.
+	// Items lists up to 1,000 files to create. If it is empty, each key of the ConfigMap or Secret becomes a file, and a downward
+	// API source provides no files.
 	Items []FileItem
 }
 

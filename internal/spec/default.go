@@ -19,7 +19,8 @@ const (
 	DefaultTimeout          = time.Second
 	DefaultFailureThreshold = 3
 	DefaultGrace            = 30 * time.Second
-	// UnsetGrace marks a pod's TerminationGrace as unset, since zero is a valid value. Defaulting replaces it with DefaultGrace.
+	// UnsetGrace means that a pod's TerminationGrace is not set. Zero cannot have this meaning, because zero is a valid grace
+	// period. DefaultPod replaces UnsetGrace with DefaultGrace.
 	UnsetGrace = -1
 )
 
@@ -153,8 +154,10 @@ func findProbe(s *PodSpec, container, kind string) *Probe {
 	return nil
 }
 
-// TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod labels. Renaming or reordering a
-// field of PodSpec or its nested types changes the hash, and an upgrade would then roll every Deployment.
+// TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod labels.
+//
+// Do not rename or reorder the fields of PodSpec or its nested types. That would change the hash, and an upgrade of muster would
+// then replace the pods of every Deployment.
 func TemplateHash(t *PodTemplate) string {
 	h := fnv.New64a()
 	if err := json.NewEncoder(h).Encode(t); err != nil {

@@ -32,7 +32,8 @@ type PodDisruptionBudgetStatus struct {
 	CurrentHealthy, DesiredHealthy, DisruptionsAllowed, ExpectedPods int32
 }
 
-// BudgetState serializes the evictions under a budget. Every eviction rewrites this record, so concurrent evictions conflict.
+// BudgetState is a record that makes the evictions under one budget happen one at a time. Every eviction rewrites this record, so
+// the transactions of two concurrent evictions conflict.
 type BudgetState struct {
 	// UID identifies the budget.
 	UID string
@@ -51,8 +52,8 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 	b.Spec.UnhealthyPodPolicy = cmp.Or(b.Spec.UnhealthyPodPolicy, IfHealthyBudget)
 }
 
-// ValidatePodDisruptionBudget validates a budget after defaulting. It requires minAvailable or maxUnavailable. Kubernetes accepts
-// a budget without either and then blocks every eviction.
+// ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either minAvailable or maxUnavailable must be
+// set. This differs from Kubernetes, which accepts a budget without these fields and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
 	c := &checker{errs: ValidateMeta(&b.Meta, true)}
 	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable

@@ -37,8 +37,8 @@ func (c *Container) PullPolicy() PullPolicy {
 	return cmp.Or(c.ImagePullPolicy, DefaultPullPolicy(c.Image))
 }
 
-// DefaultPullPolicy returns Kubernetes' default: Always for the tag "latest" and for a reference with neither tag nor digest, otherwise
-// IfNotPresent.
+// DefaultPullPolicy returns Kubernetes' default pull policy for an image. The policy is Always if the tag is "latest", or if the
+// reference has no tag and no digest. Otherwise it is IfNotPresent.
 func DefaultPullPolicy(image string) PullPolicy {
 	name, _, hasDigest := strings.Cut(image, "@")
 	_, tag, hasTag := strings.Cut(path.Base(name), ":")
@@ -48,7 +48,8 @@ func DefaultPullPolicy(image string) PullPolicy {
 	return PullIfNotPresent
 }
 
-// DockerConfig returns the registry credentials in the data of a pull secret; nil if it has none.
+// DockerConfig returns the registry credentials from the data of an image pull secret. It returns nil if the data contains no
+// credentials.
 func DockerConfig(data map[string][]byte) []byte {
 	if config, ok := data[".dockerconfigjson"]; ok {
 		return config
@@ -60,7 +61,7 @@ func DockerConfig(data map[string][]byte) []byte {
 var signalNames = strings.Fields(`HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN
 	TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS`)
 
-// The range of real-time signals, as glibc and container runtimes number them.
+// The lowest and highest numbers of real-time signals, as used by glibc and container runtimes.
 const sigRTMin, sigRTMax = 34, 64
 
 var signals = func() map[string]int {
@@ -85,8 +86,8 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults clears the fields that are explicitly set to their default. Objects stored before these fields existed then still
-// match their manifests, and keep their template hashes.
+// clearDefaults clears the fields that are explicitly set to their default value. Older versions of muster did not store these
+// fields. Clearing them ensures that the objects from those versions still match their manifests and keep their template hashes.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""
@@ -122,7 +123,9 @@ func (c *checker) termination(at string, k *Container) {
 }
 
 // NormalizeImage returns the full form of an image reference by Docker's rules: "nginx" becomes "docker.io/library/nginx:latest".
-// A digest replaces the tag. Nodes list their images in this form. It does not validate the reference, and "" stays "".
+// If the reference has a digest, the tag is dropped. Nodes list their images in this form.
+//
+// NormalizeImage does not validate the reference. It returns "" for an empty reference.
 func NormalizeImage(ref string) string {
 	if ref == "" {
 		return ""

@@ -14,7 +14,7 @@ type Meta struct {
 	Labels, Annotations map[string]string
 	// CreateTime is set by the coordinator.
 	CreateTime time.Time
-	// DeleteTime is when deletion was requested, or zero.
+	// DeleteTime is the time at which deletion was requested. It is zero if the object is not being deleted.
 	DeleteTime time.Time
 	// DeleteGrace is the grace period of the deletion. It is valid only if DeleteTime is set.
 	DeleteGrace time.Duration
@@ -32,14 +32,14 @@ type Object interface{ ObjectMeta() *Meta }
 // ObjectMeta implements Object.
 func (m *Meta) ObjectMeta() *Meta { return m }
 
-// ValidateMeta checks the name, labels and annotations of an object, and its namespace if namespaced is set.
+// ValidateMeta checks the name, labels and annotations of an object. If namespaced is true, it also checks the namespace.
 func ValidateMeta(m *Meta, namespaced bool) []FieldError {
 	c := &checker{}
 	c.meta("metadata", m, namespaced)
 	return c.errs
 }
 
-// OwnerRef identifies the workload that owns an object. Both are in the same namespace.
+// OwnerRef identifies the workload that owns an object. The owner is always in the same namespace as the object.
 type OwnerRef struct {
 	Kind, Name, UID string
 }

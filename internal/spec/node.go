@@ -19,7 +19,7 @@ type NodeInfo struct {
 	Address string
 	// GuardAddress and GossipAddress are HOST:PORT.
 	GuardAddress, GossipAddress string
-	// HTTPAddress serves metrics and health.
+	// HTTPAddress is the address at which the agent serves its metrics and health endpoints.
 	HTTPAddress string
 	Labels      map[string]string
 	Allocatable ResourceList
@@ -35,7 +35,8 @@ type NodeInfo struct {
 	NoImages string
 	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
-	// NoSpaceFor lists up to MaxNoSpaceFor images, by full reference, whose pull recently failed on a full disk.
+	// NoSpaceFor lists the full references of images that recently could not be pulled because the disk was full. It has at most
+	// MaxNoSpaceFor entries.
 	NoSpaceFor []string
 	// PrivilegedPods allows pods to mount any host path and to use the privileges that PodSpec.Privilege detects.
 	PrivilegedPods bool
@@ -67,7 +68,8 @@ const (
 	ImagesRefuse = "refuse"
 )
 
-// Limits of the images in NodeInfo. The coordinator keeps every NodeInfo in memory, which takes up to 80 MiB of names for 5,000 nodes.
+// Limits of the image lists in NodeInfo. They are needed because the coordinator keeps every NodeInfo in memory. With 5,000
+// nodes, the image names take up to 80 MiB.
 const (
 	MaxNodeImages     = 128
 	MaxNodeImageBytes = 16 << 10
@@ -81,14 +83,16 @@ type NodeImage struct {
 	SizeBytes int64
 }
 
-// MaxStandbyImages limits the images that a node pulls in advance. The other half of MaxNodeImages is reserved for the node's own pods.
+// MaxStandbyImages limits the number of images that a node pulls in advance. It is half of MaxNodeImages, which leaves the other
+// half for the images of the node's own pods.
 const MaxStandbyImages = MaxNodeImages / 2
 
-// StandbyImage is an image that a node keeps for a pod on another node.
+// StandbyImage is an image that a node pulls in advance, in case a pod from another node fails over to it.
 type StandbyImage struct {
 	// Name is the full reference.
 	Name string
-	// ImageID is the pod's imageID if its pull policy is Always, since such a tag is expected to change.
+	// ImageID is the ID of the image that the pod is running. It is set only if the pull policy is Always, because the tag is
+	// then expected to point to different images over time.
 	ImageID string
 	// PullSecrets are the pod's image pull secrets.
 	PullSecrets []ConfigKey
@@ -116,11 +120,13 @@ type NodeStatus struct {
 	PodsNotReady bool
 	// Member is the node's state in the gossip: alive, dead or left.
 	Member string
-	// Frozen marks the node as one of those whose loss froze failover. A new leader restores the frozen state from this field.
+	// Frozen is true if this node is one of the lost nodes that caused failover to be frozen (paused). A new leader restores the
+	// frozen state from this field.
 	Frozen bool
 }
 
-// Binding is the record that assigns a pod to a node. Its epoch is not a field, but the store revision at which the record was written.
+// Binding is the record that assigns a pod to a node. The epoch of a binding is the store revision at which the record was
+// written, so the struct has no field for it.
 type Binding struct {
 	UID, Node string
 	// Class is fixed for the lifetime of the binding.
@@ -151,7 +157,8 @@ type ReportedStatus struct {
 	Status  PodStatus
 }
 
-// LocalPod is a pod that an agent reports as present on its node. After a restore, the coordinator compares these with its bindings.
+// LocalPod is a pod that an agent reports as present on its node. After the store is restored from a backup, the coordinator
+// compares the reported pods with its bindings.
 type LocalPod struct {
 	UID   string
 	Epoch int64
@@ -178,14 +185,18 @@ type NodeLease struct {
 	Grantor string
 	// Session is the agent's session number.
 	Session int64
-	// Instance and Boot are the agent's instance ID and boot ID. Directory and Machine identify its data directory. See internal/fence.
+	// Instance is the agent's instance ID, and Boot is the boot ID of its machine. The fields Directory and Machine together
+	// identify the agent's data directory. See internal/fence.
 	Instance, Boot, Directory, Machine string
-	// TTL is how long an acknowledged renewal lasts. Certainty is how long a coordinator may assume that it is still the grantor
-	// after reading this record. It is zero with a single active coordinator.
+	// TTL is how long the lease stays valid after an acknowledged renewal.
+	//
+	// After a coordinator has read this record, it may assume for a limited time that it is still the grantor. Certainty is the
+	// length of that time. Certainty is zero if there is only one active coordinator.
 	TTL, Certainty time.Duration
-	// Remaining is how long the leader must wait for the lease to expire, counted from when it sees the lease sealed.
+	// Remaining is how long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining time.Duration
-	// Quarantined rejects new sessions until the lease has expired and the pods have had another 5 s to move.
+	// Quarantined means that new sessions of the node are rejected. This lasts until 5 s after the lease has expired, which gives
+	// the pods time to move.
 	Quarantined bool
 }
 
@@ -203,7 +214,7 @@ type Failover struct {
 	Phases   FailoverPhases
 }
 
-// FailoverPhases contains the duration of each phase of a failover. A phase that was not reached is negative.
+// FailoverPhases contains the duration of each phase of a failover. The duration is negative if the failover did not reach that phase.
 type FailoverPhases struct {
 	Detect, Confirm, Fence, Place, Deliver, Start, Ready time.Duration
 }
@@ -214,7 +225,7 @@ const (
 	NetworkNone   = "none"
 )
 
-// NodeNetwork is the part of the pod network that is allocated to a node. The node keeps it until it is deleted.
+// NodeNetwork is the part of the pod network that is allocated to a node. The allocation lasts until the node is deleted.
 type NodeNetwork struct {
 	// PodCIDR does not overlap with that of any other node.
 	PodCIDR netip.Prefix

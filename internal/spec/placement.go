@@ -68,7 +68,7 @@ func (t *Toleration) Tolerates(taint *Taint) bool {
 // Affinity constrains a pod's placement by node labels and by the location of other pods.
 type Affinity struct {
 	Node NodeAffinity `json:",omitzero"`
-	// Pod attracts the pod to matching pods, and PodAnti keeps it away from them.
+	// The Pod field places this pod near matching pods. The PodAnti field keeps it away from matching pods.
 	Pod     PodAffinity `json:",omitzero"`
 	PodAnti PodAffinity `json:",omitzero"`
 }
@@ -89,7 +89,7 @@ type NodeTerm struct {
 	Labels, Fields []NodeRequirement
 }
 
-// PreferredNodeTerm adds Weight, from 1 to 100, to the score of the nodes that match Term.
+// PreferredNodeTerm raises the score of the nodes that match Term. The score increases by Weight, which is between 1 and 100.
 type PreferredNodeTerm struct {
 	Weight int32
 	Term   NodeTerm
@@ -165,7 +165,8 @@ type PodAffinity struct {
 type PodTerm struct {
 	// Selector selects pods by label. Nil matches no pods.
 	Selector *Selector
-	// AllNamespaces represents an empty namespaceSelector. If it is false, Namespaces applies, which defaults to the pod's own namespace.
+	// AllNamespaces selects pods in every namespace, like an empty namespaceSelector in Kubernetes. If it is false, the term
+	// selects pods in the namespaces listed in Namespaces. An empty list means the pod's own namespace.
 	AllNamespaces bool
 	Namespaces    []string
 	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node without the label is in no domain.
@@ -178,7 +179,8 @@ type WeightedPodTerm struct {
 	Term   PodTerm
 }
 
-// Matches reports whether the term selects a pod with the given namespace and labels. home is the namespace of the term's own pod.
+// Matches reports whether the term selects a pod with the given namespace and labels. The parameter home is the namespace of the
+// pod that declares the term.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:
@@ -196,15 +198,16 @@ func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool
 
 // SpreadConstraint spreads matching pods evenly across topology domains, which are the values of the node label TopologyKey.
 type SpreadConstraint struct {
-	// MaxSkew is how many more pods a domain may have than the domain with the fewest. It is at least 1.
+	// MaxSkew is the largest allowed difference between the number of pods in a domain and the number in the emptiest domain. It
+	// is at least 1.
 	MaxSkew     int32
 	TopologyKey string
 	// WhenUnsatisfiable is DoNotSchedule or ScheduleAnyway.
 	WhenUnsatisfiable WhenUnsatisfiable
 	// Selector selects the pods to count, within the pod's namespace. Nil matches no pods.
 	Selector *Selector
-	// MinDomains is the expected number of domains. If there are fewer, the emptiest domain counts as having no pods. The minimum
-	// and default is 1. It requires DoNotSchedule.
+	// MinDomains is the expected number of domains. If there are fewer domains, the skew is computed as if the emptiest domain
+	// had no pods. MinDomains must be at least 1, which is the default. It may be set only together with DoNotSchedule.
 	MinDomains *int32
 	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity, and defaults to Honor.
 	// NodeTaintsPolicy applies to nodes with taints that the pod does not tolerate, and defaults to Ignore.
@@ -222,7 +225,8 @@ const (
 	ScheduleAnyway WhenUnsatisfiable = "ScheduleAnyway"
 )
 
-// NodePolicy defines whether nodes on which a pod cannot run are included when computing skew. Empty means the field's default.
+// NodePolicy defines whether the computation of skew includes the nodes on which the pod cannot run. An empty value selects the
+// default, which depends on the field.
 type NodePolicy string
 
 // PolicyHonor excludes the nodes on which the pod cannot run, and PolicyIgnore includes them.

@@ -11,7 +11,8 @@ import (
 const (
 	// AnnotationFailover chooses the failover class of a pod: fast, fenced or stay.
 	AnnotationFailover = "muster.dev/failover"
-	// AnnotationProbeOverride gives probes sub-second times: "web.liveness: period=200ms timeout=100ms; …".
+	// AnnotationProbeOverride sets the durations of probes with a precision below one second. An example value is "web.liveness:
+	// period=200ms timeout=100ms". Semicolons separate the settings of different probes.
 	AnnotationProbeOverride = "probe.muster.dev/override"
 )
 
@@ -21,21 +22,23 @@ type Pod struct {
 	Spec PodSpec
 }
 
-// PodSpec is the desired state of a pod. A new field, here or in a nested type, needs the JSON tag omitzero or omitempty.
-// Otherwise it changes the TemplateHash of existing templates.
+// PodSpec is the desired state of a pod.
+//
+// When you add a field to PodSpec or to one of its nested types, give it the JSON tag omitzero or omitempty. Without the tag, the
+// field would change the TemplateHash of existing templates.
 type PodSpec struct {
-	// InitContainers run in order before Containers. An init container with RestartPolicy Always is a sidecar, which keeps
-	// running and delays the next container only until it has started.
+	// InitContainers run in order before Containers. An init container with RestartPolicy Always is a sidecar. A sidecar keeps
+	// running, and the next container starts as soon as the sidecar has started.
 	InitContainers []Container `json:",omitempty"`
 	Containers     []Container
 	Volumes        []Volume
 	// RestartPolicy is Always by default.
 	RestartPolicy RestartPolicy
-	// TerminationGrace is the time between SIGTERM and SIGKILL; default 30 s, at least 0.
+	// TerminationGrace is the time between SIGTERM and SIGKILL. It defaults to 30 s and must not be negative.
 	TerminationGrace time.Duration
 	// NodeSelector lists labels that the node must have.
 	NodeSelector map[string]string
-	// ReadinessGates lists the conditions that must be True, in addition to ContainersReady, for the pod to be Ready.
+	// ReadinessGates lists additional pod conditions. The pod is Ready only if ContainersReady and all of these conditions are True.
 	ReadinessGates []string
 	// Hostname defaults to the pod's name.
 	Hostname string
@@ -43,7 +46,7 @@ type PodSpec struct {
 	HostnameOverride string `json:",omitzero"`
 	// ShareProcessNamespace puts all containers into one PID namespace.
 	ShareProcessNamespace bool `json:",omitzero"`
-	// HostNetwork, HostPID and HostIPC use the node's own namespaces.
+	// HostNetwork, HostPID and HostIPC make the pod share the node's network, PID or IPC namespace.
 	HostNetwork, HostPID, HostIPC bool        `json:",omitzero"`
 	Security                      PodSecurity `json:",omitzero"`
 	// DNSPolicy is one of the DNS constants; empty means DNSClusterFirst.
@@ -63,15 +66,15 @@ type PodSpec struct {
 
 // PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
 type PodSecurity struct {
-	// RunAsUser and RunAsGroup are nil for the node's default.
+	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If a field is nil, the node's default is used.
 	RunAsUser, RunAsGroup *int64
 	// RunAsNonRoot refuses to start a container as user 0.
 	RunAsNonRoot bool
-	// SupplementalGroups are added to the processes' groups; at most 64.
+	// SupplementalGroups lists up to 64 additional groups of the pod's processes.
 	SupplementalGroups []int64
-	// FSGroup owns the pod's emptyDir volumes, and is a supplemental group.
+	// FSGroup is the group that owns the pod's emptyDir volumes. It is also added to the supplemental groups.
 	FSGroup *int64
-	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined; empty means the latter.
+	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
 }
 
@@ -81,7 +84,7 @@ type ContainerSecurity struct {
 	RunAsUser, RunAsGroup *int64
 	// RunAsNonRoot prevents the container from starting as user 0. It defaults to the pod's setting.
 	RunAsNonRoot *bool
-	// AddCapabilities and DropCapabilities are names without CAP_, or ALL.
+	// AddCapabilities and DropCapabilities list capability names without the CAP_ prefix. The name ALL means every capability.
 	AddCapabilities, DropCapabilities []string
 	// ReadOnlyRootFilesystem makes all paths read-only except volumes, /tmp and the pod's directory.
 	ReadOnlyRootFilesystem bool
@@ -102,17 +105,17 @@ const (
 	RestartNever     RestartPolicy = "Never"
 )
 
-// Container is one process of a pod, with the processes it starts.
+// Container describes one main process of a pod, together with its child processes.
 type Container struct {
 	// Name is a DNS-1123 label, unique in the pod.
 	Name string
 	// Image is empty if the command runs directly on the host.
 	Image string
-	// ImagePullPolicy is empty for the default; see PullPolicy.
+	// ImagePullPolicy is empty if the default applies. The PullPolicy method returns the effective policy.
 	ImagePullPolicy PullPolicy `json:",omitzero"`
-	// Command and Args form the argv; $(NAME) is expanded from Env.
+	// Command and Args together form the command line. A reference such as $(NAME) is replaced with the value of that variable in Env.
 	Command, Args []string
-	// WorkingDir defaults to the image's working directory, then to "/".
+	// WorkingDir defaults to the image's working directory, or to "/" if the image does not specify one.
 	WorkingDir string
 	// EnvFrom lists up to 64 sources of variables. Later sources override earlier ones, and Env overrides them all.
 	EnvFrom   []EnvFrom `json:",omitempty"`
@@ -129,9 +132,9 @@ type Container struct {
 	// RestartRules lists up to 20 rules that take precedence over RestartPolicy. They require RestartPolicy to be set.
 	RestartRules []RestartRule
 	Security     ContainerSecurity `json:",omitzero"`
-	// StopSignal is a name such as "SIGQUIT". It defaults to the image's stop signal, then to SIGTERM.
+	// StopSignal is a name such as "SIGQUIT". It defaults to the image's stop signal, or to SIGTERM if the image does not specify one.
 	StopSignal string `json:",omitzero"`
-	// Empty values mean DefaultTerminationMessagePath and TerminationMessageFile.
+	// An empty path means DefaultTerminationMessagePath. An empty policy means TerminationMessageFile.
 	TerminationMessagePath, TerminationMessagePolicy string `json:",omitzero"`
 }
 
@@ -152,7 +155,8 @@ func (c *Container) Probe(k ProbeKind) *Probe {
 type RestartRule struct {
 	// Action is ActionRestart or ActionRestartAll.
 	Action string
-	// In is true for the operator In, false for NotIn.
+	// In is true if the rule matches the codes in ExitCodes (operator In). It is false if the rule matches all other codes
+	// (operator NotIn).
 	In bool
 	// ExitCodes has at most 255 values.
 	ExitCodes []int32
@@ -182,7 +186,8 @@ type Port struct {
 	Number int32
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
-	// HostPort is the node's port that is forwarded to this port, or 0. With HostNetwork it equals Number.
+	// HostPort is a port on the node that is forwarded to this container port. It is 0 if nothing is forwarded. If the pod sets
+	// HostNetwork, HostPort equals Number.
 	HostPort int32
 }
 
@@ -214,7 +219,7 @@ type Volume struct {
 type EmptyDir struct {
 	// Memory stores the directory in memory, where it counts against the pod's memory limit.
 	Memory bool
-	// SizeLimit is in bytes; 0 means none. A pod that writes more is evicted.
+	// SizeLimit is the maximum size in bytes, or 0 for no limit. A pod that exceeds the limit is evicted.
 	SizeLimit int64
 }
 
@@ -239,7 +244,8 @@ const (
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass returns the class for the pod's next binding. Without AnnotationFailover, it is Fenced for a bare pod and otherwise Fast.
+// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Fast for a pod that
+// has an owner, such as a Deployment, and Fenced for all other pods.
 func (p *Pod) FailoverClass() FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
@@ -276,7 +282,7 @@ func (s *PodSpec) eachContainer(at string, f func(path string, c *Container)) {
 	}
 }
 
-// Container returns the container of that name, init or regular; nil if there is none.
+// Container returns the init or regular container with the given name, or nil if there is no such container.
 func (s *PodSpec) Container(name string) *Container {
 	for _, c := range s.AllContainers() {
 		if c.Name == name {
@@ -286,8 +292,9 @@ func (s *PodSpec) Container(name string) *Container {
 	return nil
 }
 
-// Requests returns the pod's effective requests, as Kubernetes computes them. For each resource, this is the peak over the pod's
-// stages: each init container with the sidecars started before it, and finally all regular containers with all sidecars.
+// Requests returns the pod's effective requests, as Kubernetes computes them. For each resource, this is the highest total that
+// the running containers request at any one time. An init container runs together with the sidecars that started before it. The
+// regular containers run together with all sidecars.
 func (s *PodSpec) Requests() ResourceList {
 	var sidecars, peak ResourceList
 	for i := range s.InitContainers {
@@ -328,7 +335,8 @@ func (s *PodSpec) HostPorts() (all []HostPort) {
 	return all
 }
 
-// NeedsMounts reports whether the pod needs a mount namespace, because a container's view of the file system differs from the node's.
+// NeedsMounts reports whether the pod needs a mount namespace. This is the case if any container must see a different file system
+// than the node does.
 func (s *PodSpec) NeedsMounts() bool {
 	for _, c := range s.AllContainers() {
 		if c.Security.ReadOnlyRootFilesystem {

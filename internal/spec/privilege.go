@@ -5,23 +5,26 @@ import (
 	"slices"
 )
 
-// DefaultCapabilities are the capabilities of a container that runs as user 0, unless it drops them. A container that runs as
-// another user starts with only those that it adds by name, but can gain the others by executing privileged programs.
+// DefaultCapabilities are the capabilities of a container that runs as user 0, unless the container drops them. A container that
+// runs as another user starts with only the capabilities that it adds by name. It can gain the other default capabilities by
+// executing privileged programs.
 var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
-// unprivilegedCapability is the only capability that pods may add on every node. The other default capabilities are unsafe for any user,
-// because containers can see the node's files and sometimes its processes and network. For example, DAC_OVERRIDE can read
-// /etc/shadow, SETUID can become root, KILL can kill the agent, and NET_RAW and AUDIT_WRITE can forge traffic and audit records.
+// unprivilegedCapability is the only capability that pods may add on every node. The other default capabilities are unsafe even
+// for a non-root user, because containers can see the node's files, and sometimes its processes and network. For example, a
+// process can read /etc/shadow with DAC_OVERRIDE, become root with SETUID, and kill the agent with KILL. It can forge traffic
+// with NET_RAW, and audit records with AUDIT_WRITE.
 const unprivilegedCapability = "NET_BIND_SERVICE"
 
-// Privilege returns the path of the first field that requires a node with privileged pods enabled, or "" if there is none. The
-// privileges are host namespaces, user or group 0, and added capabilities other than NET_BIND_SERVICE. hostPath volumes are
-// checked separately, against each node's allow list.
+// Privilege returns the path of the first field that makes the pod privileged, or "" if the pod is not privileged. A privileged
+// pod runs only on nodes that allow such pods. A pod is privileged if it uses a host namespace, uses user or group 0, or adds a
+// capability other than NET_BIND_SERVICE. hostPath volumes are checked separately, against each node's allow list.
 //
-// runImages means that the node runs images in a user namespace. Containers with an image may then use ID 0 and DefaultCapabilities.
+// If runImages is true, the node runs images in a user namespace. A container with an image may then use ID 0 and
+// DefaultCapabilities without being privileged.
 func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:

@@ -145,7 +145,7 @@ const (
 	OutcomeFailure
 	// OutcomeErrored means that the agent could not run the attempt. It implies nothing about the container's health.
 	OutcomeErrored
-	// OutcomeInconclusive means that the agent was too delayed to know whether the container responded in time.
+	// OutcomeInconclusive means that the agent itself was delayed, so it does not know whether the container responded in time.
 	OutcomeInconclusive
 )
 
@@ -166,7 +166,8 @@ func (o Outcome) String() string {
 	return "unspecified"
 }
 
-// Result is success, failure or unknown. It describes both how an attempt is counted and a probe's verdict after thresholds.
+// Result is success, failure or unknown. The type has two uses: it records how a single attempt is counted, and it is the state
+// of a probe after the thresholds have been applied.
 type Result uint8
 
 // The values of Result.
@@ -197,7 +198,7 @@ type ProbeID struct {
 
 // Attempt records a single execution of a probe.
 type Attempt struct {
-	// Start is measured by the agent's clock.
+	// Start is the time at which the attempt began, according to the agent's clock.
 	Start   time.Time
 	Outcome Outcome
 	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
@@ -206,7 +207,7 @@ type Attempt struct {
 	Duration time.Duration
 	// CPU is the CPU time used, including child processes. It is negative if not measured.
 	CPU time.Duration
-	// Lag is how late the attempt began; negative when it was not measured.
+	// Lag is the delay between the scheduled and the actual start of the attempt. It is negative if it was not measured.
 	Lag time.Duration
 	// Instance is the container instance's id.
 	Instance string
@@ -226,7 +227,7 @@ type ProbeState struct {
 	Pod     ObjectName
 	Handler string
 	Period  time.Duration
-	// Verdict is the cached result after thresholds.
+	// Verdict is the probe's current state, after the success and failure thresholds have been applied.
 	Verdict Result
 	// Since is when the verdict was reached.
 	Since time.Time

@@ -15,13 +15,15 @@ const AnnotationRestartLimit = "muster.dev/restart-guard"
 type RestartLimit struct {
 	// Off disables the limiter.
 	Off bool
-	// Share is the percentage of pods that may restart within Window, rounded down to whole pods. It is 1 to 99 and defaults to 50.
+	// Share is the percentage of pods that may restart within Window. The resulting number of pods is rounded down. Share is
+	// between 1 and 99, and defaults to 50.
 	Share int
-	// Window is how long a restart counts against Share. It is 1 s to 1 h and defaults to 1 min.
+	// Window is the period over which restarts are counted for the limit in Share. It is between 1 s and 1 h, and defaults to 1 min.
 	Window time.Duration
 	// Min is the smallest replica count to which the limiter applies. It is 3 to 10000 and defaults to 3.
 	Min int32
-	// ReleaseAfter is the time after which deferred restarts proceed, one at a time. It is 1 s to 24 h and defaults to 10 min.
+	// ReleaseAfter is how long restarts stay deferred. After this time, they proceed one at a time. It is between 1 s and 24 h,
+	// and defaults to 10 min.
 	ReleaseAfter time.Duration
 }
 
@@ -75,8 +77,9 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 	return g, nil
 }
 
-// RestartLimit returns the Deployment's limiter settings and whether the limiter applies. It does not apply if it is off, or if
-// the Deployment has too few replicas or is being deleted. An invalid annotation, which validation rejects, yields the defaults.
+// RestartLimit returns the Deployment's settings for the restart limiter, and reports whether the limiter applies. The limiter
+// does not apply if it is turned off, if the Deployment has too few replicas, or if the Deployment is being deleted. If the
+// annotation is invalid, RestartLimit returns the defaults. Validation normally rejects such an annotation.
 func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	g = DefaultRestartLimit()
 	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {

@@ -27,7 +27,8 @@ const (
 	AnnotationRestartedAt = "kubectl.kubernetes.io/restartedAt"
 )
 
-// maxRevisions limits revisionHistoryLimit. maxChangeCause limits the change cause stored in a revision, in bytes.
+// maxRevisions is the highest valid value of revisionHistoryLimit. maxChangeCause is the maximum length of
+// DeploymentRevision.ChangeCause, in bytes.
 const (
 	maxRevisions   = 100
 	maxChangeCause = 1024
@@ -74,7 +75,8 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of resolves v to a non-negative number. A percentage refers to total, and the last argument selects rounding up instead of down.
+// Of converts v to a non-negative number. If v is a percentage, Of returns that percentage of the given total. The result is
+// rounded up if the last argument is true, and rounded down otherwise.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)
@@ -86,8 +88,8 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 	return int32(min(max(0, share/100), math.MaxInt32))
 }
 
-// Bounds resolves maxSurge and maxUnavailable to numbers of pods. If both are 0 in a rolling update, unavailable becomes 1 so
-// that the rollout can proceed, as in Kubernetes.
+// Bounds converts maxSurge and maxUnavailable to numbers of pods. A rolling update could not proceed if both numbers were 0. In
+// that case, Bounds allows one unavailable pod, as Kubernetes does.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0

@@ -25,7 +25,7 @@ const (
 
 const (
 	defaultAffinitySeconds, maxAffinitySeconds = 10800, 86400
-	// maxEndpoints limits the addresses that a user writes for one Service. Kubernetes truncates at the same number.
+	// maxEndpoints limits the number of addresses in user-written Endpoints. Kubernetes truncates its lists to the same length.
 	maxEndpoints = 1000
 )
 
@@ -45,14 +45,17 @@ type ServiceSpec struct {
 	ClusterIP string
 	// PublishNotReady treats unready and terminating pods as ready endpoints.
 	PublishNotReady bool
-	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName. It is empty in records that predate virtual addresses.
+	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName. It is empty in records that were written before
+	// muster supported virtual addresses.
 	Type string
-	// ExternalName is the host name that a Service of that type is an alias for.
+	// ExternalName is used if Type is ServiceExternalName. The Service is then a DNS alias for this host name.
 	ExternalName string
-	// Affinity is None (the default) or ClientIP. AffinitySeconds is the time-out of ClientIP: 1 to 86400, by default 10800.
+	// Affinity is the session affinity, either None (the default) or ClientIP. AffinitySeconds is the timeout of a ClientIP
+	// affinity. It is between 1 and 86400, and defaults to 10800.
 	Affinity        string
 	AffinitySeconds int32
-	// InternalPolicy and ExternalPolicy are Cluster (the default) or Local. ExternalPolicy is empty without node ports.
+	// InternalPolicy and ExternalPolicy are the traffic policies, either Cluster (the default) or Local. ExternalPolicy is empty
+	// if the Service has no node ports.
 	InternalPolicy, ExternalPolicy string
 }
 
@@ -85,13 +88,16 @@ type ServicePort struct {
 	Port int32
 	// Target is the port on the pods. It defaults to Port.
 	Target PortRef
-	// NodePort is MinNodePort to MaxNodePort. With 0 the coordinator allocates one if the type has node ports.
+	// NodePort is between MinNodePort and MaxNodePort. If it is 0 and the Service's type needs node ports, the coordinator
+	// allocates a port.
 	NodePort int32
 }
 
-// Endpoints are the addresses behind one Service. Only those that users write are stored: coordinator/endpoints computes the others.
+// Endpoints lists the addresses that receive the traffic of one Service. Endpoints are stored only if a user wrote them. For all
+// other Services, the package coordinator/endpoints computes them.
 type Endpoints struct {
-	// Meta has the Service's name, namespace and labels, and the highest revision of the records that the endpoints were computed from.
+	// Meta has the name, namespace and labels of the Service. Its revision is the highest revision among the records from which
+	// the endpoints were computed.
 	Meta
 	// Endpoints are sorted by address.
 	Endpoints []Endpoint
@@ -230,8 +236,8 @@ func (c *checker) serviceTraffic(s *ServiceSpec) {
 	}
 }
 
-// InheritAllocations copies the cluster IP and node ports from old into the unset fields of s. It rejects a change of the cluster
-// IP. Ports are matched by name, as in Kubernetes.
+// InheritAllocations copies the cluster IP and the node ports from the old version of a Service to the new version s, if s leaves
+// them unset. It returns an error if s changes the cluster IP. Ports are matched by name, as in Kubernetes.
 func InheritAllocations(old, s *Service) []FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
@@ -250,7 +256,8 @@ func InheritAllocations(old, s *Service) []FieldError {
 	return nil
 }
 
-// ValidateEndpoints validates Endpoints that a user wrote. paths returns the field paths to use in errors about endpoint i.
+// ValidateEndpoints validates Endpoints that a user wrote. The callback returns the field paths to use in errors about the
+// endpoint with index i.
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &e.Meta, true)

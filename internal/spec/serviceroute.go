@@ -12,7 +12,7 @@ const ServiceProxyReady = "ready"
 type ServiceUpdate struct {
 	// Full means that the update lists every Service. The first update of a session is full.
 	Full bool
-	// CIDR contains every cluster IP. It is invalid if the coordinator allocates none.
+	// CIDR is the range that contains every cluster IP. It is the zero Prefix if the coordinator does not allocate cluster IPs.
 	CIDR netip.Prefix
 	// Services maps each new or changed Service to its route, and each deleted Service to nil. One update may move an address or
 	// a node port between Services.
@@ -27,11 +27,12 @@ type ServiceRoute struct {
 	ExternalName string
 	// Ports are in the Service's order.
 	Ports []RoutePort
-	// Endpoints lists the ready endpoints, sorted by address, without Pod and PodUID. Node may be empty in user-written endpoints.
+	// Endpoints lists the ready endpoints, sorted by address. Their Pod and PodUID fields are not set. Their Node field may be
+	// empty if a user wrote the endpoints.
 	Endpoints []Endpoint
 	// Unreachable counts the pods that are missing from Endpoints because their nodes do not answer.
 	Unreachable int32
-	// Affinity is how long an idle client stays with its endpoint; 0 means no session affinity.
+	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
 	Affinity time.Duration
 	// InternalLocal restricts cluster IP traffic to endpoints on the same node. ExternalLocal does the same for node port traffic.
 	InternalLocal, ExternalLocal bool
@@ -41,14 +42,14 @@ type ServiceRoute struct {
 type RoutePort struct {
 	// Name is unique in the Service and may be empty. Protocol is TCP or UDP.
 	Name, Protocol string
-	// Port is the port of the cluster IP. NodePort is the port of every node's address, or 0.
+	// Port is the port number at the cluster IP. NodePort is the port number at the address of every node, or 0 if there is no node port.
 	Port, NodePort int32
 	// DirectPort is the port for clients that connect to pods directly. Proxies must use Endpoint.TargetPort instead, because the
 	// port may differ between pods.
 	DirectPort int32
 }
 
-// TargetPort returns the endpoint's port for a port of its Service, or false if the endpoint does not serve that port.
+// TargetPort returns the port number on which the endpoint serves the Service port p. It returns false if the endpoint does not serve p.
 func (e Endpoint) TargetPort(p RoutePort) (int32, bool) {
 	for _, has := range e.Ports {
 		if has.Name == p.Name && has.Protocol == p.Protocol {

@@ -104,7 +104,8 @@ type ContainerStatus struct {
 	// ID identifies the latest instance, as "process://…". It is empty until the container first starts.
 	ID    string
 	Image string
-	// ImageID is the image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
+	// ImageID identifies the image of the newest instance. It has the form "REPOSITORY@sha256:…". If the image has no registry
+	// digest, the form is "sha256:…".
 	ImageID  string `json:",omitzero"`
 	Started  bool
 	Ready    bool
@@ -114,7 +115,8 @@ type ContainerStatus struct {
 	Last ContainerState
 }
 
-// ContainerState is one of waiting, running or terminated; the zero value is waiting without a reason.
+// ContainerState is the state of a container: waiting, running or terminated. At most one field is set. The zero value means that
+// the container is waiting, with no reason given.
 type ContainerState struct {
 	Waiting    *Waiting
 	Running    *Running

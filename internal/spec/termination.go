@@ -13,13 +13,13 @@ const (
 // TerminationRecord describes how and why a container instance terminated. Agents store it as JSON, so its field names must not change.
 type TerminationRecord struct {
 	Terminated
-	// Attempt is the instance's number, 0 for the first.
+	// Attempt is the sequence number of the container instance. The first instance has the number 0.
 	Attempt int32
-	// Probe is the kind of probe whose failure caused the termination, or 0.
+	// Probe is the kind of probe whose failure caused the termination. It is 0 if no probe caused it.
 	Probe ProbeKind `json:",omitempty"`
 	// HookFailed is true if the postStart hook failed.
 	HookFailed bool `json:",omitempty"`
-	// Why is the reason for stopping the instance. It is empty if the instance exited by itself.
+	// Why contains the reason for which the agent stopped the instance. It is empty if the instance exited by itself.
 	Why string `json:",omitempty"`
 	// Hint suggests a likely cause. It is usually empty.
 	Hint string `json:",omitempty"`

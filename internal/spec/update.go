@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// ReplaceHint ends the message of every error about an immutable field. "muster apply --replace" recognizes these errors by it,
-// so the text must stay the same across versions.
+// ReplaceHint is the suffix of every error message about an immutable field. "muster apply --replace" uses this suffix to
+// recognize such errors, so the text must stay the same across versions.
 const ReplaceHint = "; delete it first, or apply with --replace"
 
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
@@ -30,8 +30,9 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	return errs
 }
 
-// kubernetesNames maps Go fields to their Kubernetes names, if they differ by more than the case of the first letter. A name in
-// brackets is a map key. An empty name adds nothing to the path.
+// kubernetesNames maps the names of Go fields to their names in Kubernetes. A field is not listed if the two names differ only in
+// the case of the first letter. A name in brackets is a map key. An empty name means that the field does not appear in the field
+// path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
 	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
@@ -67,8 +68,9 @@ var kubernetesNames = map[string]string{
 	"Selector.Labels":                 "matchLabels", "Selector.Expressions": "matchExpressions",
 }
 
-// settable are the fields that an update may set if the pod lacks them. Older versions dropped them from a manifest with a warning, and
-// that manifest must still apply. They take effect at the next start of a container.
+// settable lists the fields that an update may set if they are unset in the existing pod. Older versions of muster ignored these
+// fields in a manifest and printed a warning. Applying the same manifest again after an upgrade must still succeed. The new
+// values take effect when a container next starts.
 var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
 // pathOf appends the Kubernetes name of a field of t to a field path.

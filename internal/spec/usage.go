@@ -13,7 +13,7 @@ type Usage struct {
 // UnknownUsage is the Usage of something that has not been measured.
 var UnknownUsage = Usage{MicroCPU: -1, MemoryBytes: -1}
 
-// Plus returns the sum of u and v. A value that is unknown in either is unknown in the sum.
+// Plus returns the sum of u and v. If a field is unknown in u or in v, it is also unknown in the sum.
 func (u Usage) Plus(v Usage) Usage {
 	add := func(a, b int64) int64 {
 		if a < 0 || b < 0 {
@@ -32,7 +32,8 @@ type ContainerUsage struct {
 
 // ProbeLateness summarizes how far a node's probe attempts are behind schedule.
 type ProbeLateness struct {
-	// Started counts all attempts. Late counts those delayed by more than both 500 ms and a tenth of their period.
+	// Started is the total number of attempts. Late is the number of attempts that started late. An attempt is late if its delay
+	// exceeds 500 ms and also exceeds a tenth of the probe's period.
 	Started, Late int64
 	// Max is the longest delay.
 	Max time.Duration
@@ -46,9 +47,10 @@ type NodeUsage struct {
 	At time.Time
 	// Window is the interval over which CPU usage is averaged. It is 0 in the first measurement, which has no CPU usage.
 	Window time.Duration
-	// Machine covers all processes on the node, Agent the agent process, and Supervisors all pod supervisors.
+	// Machine is the usage of all processes on the node. Agent is the usage of the agent process. Supervisors is the total usage
+	// of all pod supervisors.
 	Machine, Agent, Supervisors Usage
-	// Probes covers the attempts since the previous measurement.
+	// Probes summarizes the delays of the probe attempts since the previous measurement.
 	Probes ProbeLateness
 	// Containers lists the running containers.
 	Containers []ContainerUsage

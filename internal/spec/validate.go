@@ -119,7 +119,7 @@ func (c *checker) warn(path, message string) {
 	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
 }
 
-// syntax rejects value if check, such as checkDNSLabel, returns a reason.
+// syntax validates a value with a function such as checkDNSLabel. If that function returns a reason, syntax records an error.
 func (c *checker) syntax(at, value string, check func(string) string) {
 	if why := check(value); why != "" {
 		c.add(at, Invalid, value, why)
@@ -360,7 +360,8 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
 }
 
-// name checks that name is a DNS-1123 label and not yet in seen, and adds it to seen.
+// name checks that a name is a DNS-1123 label and is unique. The map "seen" contains the names used so far, and the new name is
+// added to it.
 func (c *checker) name(at, name string, seen map[string]bool) {
 	switch why := checkDNSLabel(name); {
 	case name == "":
@@ -465,8 +466,9 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 }
 
-// fieldPath validates a downward API reference. It accepts the paths in supported and references to a single label or annotation.
-// The paths in others are valid only in another context, and are reported as unsupported instead of invalid.
+// fieldPath validates a downward API reference. It accepts the paths in the list "supported", and references to a single label or
+// annotation. The list "others" contains paths that are valid only in another context. Those paths are reported as unsupported
+// instead of invalid.
 func (c *checker) fieldPath(at, p string, supported, others []string) {
 	if slices.Contains(supported, p) {
 		return
@@ -663,8 +665,8 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	}
 }
 
-// handlerCounter returns a function to call for each handler that is set. The function counts handlers in n, returns true for the first one
-// and rejects the others.
+// handlerCounter returns a function that the caller must call for each handler that is set. The function increments *n. For the
+// first handler, it returns true. For every further handler, it records an error and returns false.
 func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++

@@ -27,7 +27,7 @@ func web() *spec.Pod {
 	}}
 }
 
-// probed returns a function that adds an exec probe, modified by change, to a pod.
+// probed returns a function that adds an exec probe to a pod. The given callback modifies the probe first.
 func probed(kind spec.ProbeKind, change func(*spec.Probe)) func(*spec.Pod) {
 	return func(p *spec.Pod) {
 		probe := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
@@ -63,7 +63,8 @@ func check(t *testing.T, errs []spec.FieldError, want ...string) {
 	}
 }
 
-// checkPod applies change to a valid pod and compares the errors of defaulting and validation with want.
+// checkPod creates a valid pod and modifies it with the given callback. It then applies the defaults, validates the pod, and
+// compares the errors with the expected messages.
 func checkPod(t *testing.T, change func(*spec.Pod), opts spec.Options, want ...string) {
 	t.Helper()
 	p := web()
@@ -687,7 +688,8 @@ func unnamed(n int) (all []string) {
 	return all
 }
 
-// As in Kubernetes, a sidecar's requests are added to those of the regular containers and of each later init container.
+// As in Kubernetes, a sidecar's requests are added to the requests of the regular containers. They are also added to the requests
+// of each init container that starts after the sidecar.
 func TestRequestsAreThePeakOverAllStages(t *testing.T) {
 	c := func(cpu, memory int64, policy spec.RestartPolicy) spec.Container {
 		return spec.Container{RestartPolicy: policy, Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: cpu, MemoryBytes: memory}}}

@@ -11,13 +11,13 @@ type Deployment struct {
 
 // DeploymentSpec is the desired state of a Deployment.
 type DeploymentSpec struct {
-	// Replicas is 1 by default, at least 0, at most 10,000.
+	// Replicas is the desired number of pods, between 0 and 10,000. The default is 1.
 	Replicas int32
 	// Selector must match the template's labels and cannot be changed.
 	Selector Selector
 	Template PodTemplate
 	Strategy Strategy
-	// MinReady is how long a pod must be ready before it counts as available; at least 0.
+	// MinReady is how long a pod must be ready before it counts as available. It must not be negative.
 	MinReady time.Duration
 	// RevisionHistoryLimit is the number of old templates to keep, from 0 to 100. Nil means 10.
 	RevisionHistoryLimit *int32

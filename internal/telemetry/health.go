@@ -24,8 +24,8 @@ type check struct {
 	run  func(context.Context) error
 }
 
-// Check adds or replaces a named check. All checks run concurrently on every readiness request. run returns nil if the component
-// is healthy, and should return when its context is canceled.
+// Check adds or replaces a named check. All checks run concurrently on every readiness request. The given function must return
+// nil if the component is healthy. It should return promptly when its context is canceled.
 func (h *Health) Check(name string, run func(context.Context) error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -49,7 +49,7 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	results := make([]chan error, len(checks))
 	for i, c := range checks {
 		results[i] = make(chan error, 1)
-		go func() { results[i] <- c.run(ctx) }() // a hung check is abandoned
+		go func() { results[i] <- c.run(ctx) }() // if the check hangs, Ready returns without it
 	}
 	ok = true
 	for i, c := range checks {
@@ -75,7 +75,7 @@ func live(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// ready serves /readyz: the result of each check, with status 200 or 503.
+// ready serves /readyz. The response lists the result of each check. Its status is 200 if all checks pass, and 503 otherwise.
 func (h *Health) ready(w http.ResponseWriter, r *http.Request) {
 	ok, lines := h.Ready(r.Context())
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

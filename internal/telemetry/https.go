@@ -26,7 +26,8 @@ const (
 	maxHeader = 8 << 10
 	// readTimeout and writeTimeout keep slow clients from occupying connections.
 	readTimeout, writeTimeout = 10 * time.Second, time.Minute
-	// maxConns limits open connections. Each uses up to 300 KiB before authentication, mostly for the client's certificate chain.
+	// maxConns limits the number of open connections. A connection can use up to 300 KiB of memory before it is authenticated,
+	// mostly for the client's certificate chain.
 	maxConns = 200
 )
 
@@ -36,9 +37,9 @@ type HTTPSConfig struct {
 	Listener net.Listener
 	// TLS is the server's configuration, usually from identity.ServerTLS.
 	TLS *tls.Config
-	// Open serves all endpoints without authentication (--metrics-auth=none).
+	// Open, if true, disables authentication for all endpoints (--metrics-auth=none).
 	Open bool
-	// Bearer returns an error unless the bearer token is valid.
+	// Bearer checks a bearer token. It returns nil if the token is valid.
 	Bearer func(ctx context.Context, token string) error
 }
 
@@ -58,9 +59,10 @@ type HTTPS struct {
 	cfg    HTTPSConfig
 	deps   HTTPSDeps
 	server *http.Server
-	// refused rate-limits log lines about invalid bearer tokens.
+	// refused limits the rate of log lines about invalid bearer tokens.
 	refused LineLimiter
-	// scraperExpiry is the Unix time at which the client certificate of the latest scrape expires, or 0 if it had none.
+	// scraperExpiry is the expiry time, in Unix seconds, of the client certificate that was used for the latest scrape. It is 0
+	// if that client sent no certificate.
 	scraperExpiry atomic.Int64
 }
 
@@ -81,7 +83,8 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	if cfg.Open {
 		handler = mux
 	}
-	// HTTP/2 is off: it allows hundreds of requests per connection, so maxConns would not limit memory.
+	// Disable HTTP/2. It allows hundreds of concurrent requests per connection, so a limit on connections would no longer limit
+	// memory use.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	h.server = &http.Server{

@@ -13,15 +13,16 @@ const lineInterval = time.Second
 // It is safe for concurrent use.
 type LineLimiter struct {
 	mu sync.Mutex
-	// recent is true for lineInterval after a line is written.
+	// recent is true if a line was written less than lineInterval ago.
 	recent bool
-	// pending writes the newest of the lines that were suppressed in this interval.
+	// pending is the function that writes the newest suppressed line. It is called at the end of the current interval.
 	pending    func(leftOut int)
 	suppressed int
 }
 
-// Write calls write immediately if no line was written in the last second. Otherwise the call is delayed until that second is
-// over, and is dropped if a newer line arrives first. leftOut is the number of dropped lines.
+// Write logs a line by calling the given function. If no line was written in the last second, the function is called immediately.
+// Otherwise the call is delayed until that second is over. If a newer line arrives during the delay, the older line is dropped.
+// The function receives the number of dropped lines.
 func (l *LineLimiter) Write(write func(leftOut int)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,8 +51,8 @@ func (l *LineLimiter) next() {
 // repeatInterval is the minimum time between two lines with the same text.
 const repeatInterval = time.Minute
 
-// Repeats limits identical log lines, such as the errors of a retry loop, to one per minute. The zero value is ready to use. It
-// is not safe for concurrent use.
+// Repeats is a rate limiter for identical log lines, such as the errors of a retry loop. It allows each text once per minute. The
+// zero value is ready to use. It is not safe for concurrent use.
 type Repeats struct{ logged map[string]time.Time }
 
 // Due reports whether to log a line with this text now.

@@ -12,8 +12,9 @@ import (
 	sdklog "go.opentelemetry.io/otel/sdk/log"
 )
 
-// ExportLogs returns a logger that writes to local and, if the environment enables it, also exports by OTLP. Logging never waits
-// for the collector: the oldest records are dropped if the queue is full. Call flush before the process exits.
+// ExportLogs returns a logger that writes to the given local logger. If the OpenTelemetry environment variables enable it, the
+// new logger also exports its records by OTLP. Logging never waits for the collector. If the export queue is full, the oldest
+// records are dropped. Call the returned flush function before the process exits.
 func ExportLogs(service, instance, version string, local *slog.Logger) (log *slog.Logger, flush func(), err error) {
 	protocol, err := exportProtocol("LOGS")
 	if err != nil || protocol == "" {
@@ -40,8 +41,9 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
 }
 
-// textValues converts values of custom types to strings, as the local log does. The OpenTelemetry bridge would export named
-// strings and integers as "unhandled", and would ignore the String methods of pointers.
+// textValues is a handler that converts values of custom types to strings, as the local log does. Without it, the OpenTelemetry
+// bridge would export values of named string and integer types as "unhandled". The bridge would also ignore the String methods of
+// pointers.
 type textValues struct{ slog.Handler }
 
 func (h textValues) Handle(ctx context.Context, r slog.Record) error {

@@ -17,8 +17,9 @@ type Help map[string]string
 // Report records the current value of one series. labels are alternating names and values.
 type Report func(name string, value float64, labels ...string)
 
-// Observe registers metrics that are computed on demand. collect is called for every scrape and every OTLP export, possibly
-// concurrently, and may report only the metrics in help. A series that it no longer reports disappears.
+// Observe registers metrics that are computed on demand. The callback is called for every scrape and every OTLP export, possibly
+// concurrently. It may report only the metrics that are listed in the Help map. If the callback stops reporting a series, that
+// series disappears.
 func (m *Metrics) Observe(help Help, collect func(Report)) error {
 	meter := m.Meter("muster")
 	byName := map[string]metric.Float64Observable{}
@@ -43,7 +44,8 @@ func (m *Metrics) Observe(help Help, collect func(Report)) error {
 	return err
 }
 
-// newInstrument turns the suffix of a Prometheus name into OpenTelemetry's type or unit. The Prometheus exporter appends it again.
+// newInstrument creates an OpenTelemetry instrument for a Prometheus metric name. It removes a suffix such as _total or _seconds
+// from the name, and sets the instrument's type or unit instead. The Prometheus exporter later appends the suffix again.
 func newInstrument(meter metric.Meter, name string, help metric.InstrumentOption) (metric.Float64Observable, error) {
 	if base, ok := strings.CutSuffix(name, "_total"); ok {
 		return meter.Float64ObservableCounter(base, help)

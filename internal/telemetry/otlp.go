@@ -48,9 +48,9 @@ const (
 	envQueue    = "OTEL_BSP_MAX_QUEUE_SIZE"
 )
 
-// exportProtocol returns the OTLP protocol for a signal (TRACES, METRICS or LOGS), or "" if the signal is not exported. Export is
-// on if OTEL_<signal>_EXPORTER is otlp, or if that variable is unset and an endpoint is set. The exporters read all other
-// variables themselves. An error names the invalid variable.
+// exportProtocol returns the OTLP protocol for a signal (TRACES, METRICS or LOGS), or "" if the signal is not exported. A signal
+// is exported if OTEL_<signal>_EXPORTER is otlp. It is also exported if that variable is unset and an endpoint is configured. The
+// exporters read all other variables themselves. If a variable is invalid, the error contains its name.
 func exportProtocol(signal string) (protocol string, err error) {
 	if disabled, err := disabled(); disabled || err != nil {
 		return "", err
@@ -96,7 +96,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 	return protocolHTTP, nil
 }
 
-// CheckExport validates the OpenTelemetry environment variables, so that a server can fail early. An error names the invalid variable.
+// CheckExport validates the OpenTelemetry environment variables, so that a server can fail early. If a variable is invalid, the
+// error contains its name.
 func CheckExport() error {
 	for _, signal := range []string{"TRACES", "METRICS", "LOGS"} {
 		if _, err := exportProtocol(signal); err != nil {
@@ -174,7 +175,7 @@ type Traces struct {
 }
 
 // NewTraces sets up tracing from the OpenTelemetry environment variables. Spans are dropped if the queue is full or their export
-// fails. m counts them in muster_otlp_spans_dropped_total.
+// fails. NewTraces adds the metric muster_otlp_spans_dropped_total to m to count the dropped spans.
 func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) (*Traces, error) {
 	t := &Traces{provider: noop.NewTracerProvider(), shutdown: func(context.Context) error { return nil }}
 	protocol, err := exportProtocol("TRACES")
@@ -203,7 +204,7 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 	return newTraces(res, exporter, size, m, log)
 }
 
-// newTraces returns Traces that queue up to size spans for exporter.
+// newTraces returns Traces that send spans to the exporter through a queue of the given size.
 func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int, m *Metrics, log *slog.Logger) (*Traces, error) {
 	q := &spanQueue{size: int64(size)}
 	out := &spanExporter{exporter, q, &exportStatus{signal: "traces", log: log}}
@@ -229,13 +230,14 @@ func (t *Traces) Tracer(name string) trace.Tracer { return t.provider.Tracer(nam
 // Shutdown exports the queued spans until ctx is done, and drops the rest.
 func (t *Traces) Shutdown(ctx context.Context) error { return t.shutdown(ctx) }
 
-// Shutdown flushes and stops the signals concurrently, and logs failures. It returns within shutdownTimeout even if a collector hangs.
+// Shutdown flushes and stops the given providers of logs, metrics or traces concurrently. It logs any failures. It returns within
+// shutdownTimeout, even if a collector hangs.
 func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) error }) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	done := make(chan error, len(signals))
 	for _, s := range signals {
-		go func() { done <- s.Shutdown(ctx) }() // a hung export is abandoned
+		go func() { done <- s.Shutdown(ctx) }() // if the export hangs, the function returns without it
 	}
 	for range signals {
 		select {
@@ -270,7 +272,7 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 	q.SpanProcessor.OnEnd(s)
 }
 
-// spanExporter reports export errors to exportStatus instead of the SDK, which would log every one of them.
+// spanExporter passes export errors to exportStatus. It hides them from the SDK, because the SDK would log every single error.
 type spanExporter struct {
 	sdktrace.SpanExporter
 	queue  *spanQueue
@@ -297,7 +299,8 @@ func (e *metricExporter) Export(ctx context.Context, data *metricdata.ResourceMe
 	return nil
 }
 
-// exportStatus tracks the export failures of one signal. It logs the first failure, a reminder every warnInterval, and the recovery.
+// exportStatus tracks the failed exports of one signal (logs, metrics or traces). It logs the first failure, and repeats the
+// warning every warnInterval while exports keep failing. It also logs when exports work again.
 type exportStatus struct {
 	signal string
 	log    *slog.Logger

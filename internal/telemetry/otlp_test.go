@@ -230,7 +230,7 @@ func TestUnresponsiveCollectorDoesNotBlockShutdown(t *testing.T) {
 	}
 }
 
-// blockedExporter blocks until free is closed, then fails every export.
+// blockedExporter blocks every export until its channel is closed, and then returns an error.
 type blockedExporter struct{ free chan struct{} }
 
 func (s blockedExporter) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlySpan) error {

@@ -15,14 +15,15 @@ import (
 // maxScrapes limits the concurrent requests of one handler.
 const maxScrapes = 8
 
-// Text writes complete metric families in Prometheus' text format, or in the OpenMetrics format. For many histograms, that is
-// several times faster than a collector, whose labels are validated and escaped again for every bucket.
+// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. If there are
+// many histograms, this is several times faster than a prometheus.Collector. With a Collector, the labels are validated and
+// escaped again for every bucket.
 type Text func(w io.Writer, openMetrics bool)
 
 // Handler serves only the metrics of t.
 func (t Text) Handler() http.Handler { return scrapeHandler(prometheus.NewRegistry(), t) }
 
-// scrapeHandler serves the metrics of text, which may be nil, and those of registry.
+// scrapeHandler serves the metrics in the registry. If the Text function is not nil, the handler also serves its output.
 func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 	compress, _ := gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed)) // fails only for invalid options
 	slots := semaphore.NewWeighted(maxScrapes)
@@ -40,7 +41,7 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 		format := expfmt.NegotiateAccept(r.Header, expfmt.DefaultOpenMetricsAcceptedFormats()...)
 		openMetrics := format.FormatType() == expfmt.TypeOpenMetrics
 		if text != nil && !openMetrics {
-			format = expfmt.NewFormat(expfmt.TypeTextPlain) // the client may have preferred protobuf
+			format = expfmt.NewFormat(expfmt.TypeTextPlain) // a Text function cannot write protobuf
 		}
 		w.Header().Set("Content-Type", string(format))
 		out := bufio.NewWriter(w) // writes fail only if the client has disconnected

@@ -61,7 +61,7 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 		}
 		select {
 		case <-ctx.Done():
-			send("STATUS=not serving") // not STOPPING=1, after which systemd would not allow an internal restart
+			send("STATUS=not serving") // do not send STOPPING=1, because systemd would then not allow an internal restart
 			return
 		case <-time.After(wait):
 		}

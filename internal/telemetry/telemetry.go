@@ -34,7 +34,7 @@ func (c *LogConfig) AddFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&c.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
 }
 
-// NewLogger returns a logger that writes to w. An error names the invalid flag.
+// NewLogger returns a logger that writes to w. If the format or level is invalid, the error contains the name of the flag.
 func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	var level slog.Level
 	switch strings.ToLower(c.Level) {
@@ -63,9 +63,10 @@ type Metrics struct {
 	text     Text
 }
 
-// NewMetrics returns the metrics of a server. service is "coordinator" or "agent", and instance is the server's name. The metrics
-// of meters are also exported by OTLP if the environment enables it. Those of the process and the Go runtime are only served by
-// Handler.
+// NewMetrics returns the metrics of a server. The service is "coordinator" or "agent", and the instance is the server's name.
+//
+// Metrics defined with Meter or Observe are also exported by OTLP if the environment variables enable that. The metrics of the
+// process and the Go runtime are available only through Handler.
 func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, error) {
 	m := &Metrics{registry: prometheus.NewRegistry(), version: version}
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

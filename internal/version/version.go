@@ -1,7 +1,8 @@
 // Package version provides the version of this build.
 package version
 
-// build is "+COMMIT", or "+COMMIT.dirty" with uncommitted changes. "make build" sets it through the linker. It is empty otherwise.
+// build is the suffix of the version. "make build" sets it through the linker to "+COMMIT", or to "+COMMIT.dirty" if there are
+// uncommitted changes. It is empty in other builds.
 var build string
 
 // Version is a semantic version without a leading v, such as "0.1.0+1a2b3c4d". An agent and its coordinator may differ by one minor

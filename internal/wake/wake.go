@@ -1,6 +1,6 @@
 // Package wake lets goroutines wait for a notification or a timeout, and wake each other without blocking.
 //
-// A notification channel has a buffer of one. Notifications that arrive while the receiver is busy merge into one.
+// A notification channel has capacity 1. If several notifications are sent while the receiver is busy, it receives only one of them.
 package wake
 
 import (

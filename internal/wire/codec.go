@@ -10,10 +10,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deterministic encodes equal values as equal bytes.
+// deterministic contains marshal options that always produce the same bytes for equal messages.
 var deterministic = proto.MarshalOptions{Deterministic: true}
 
-// Record describes how the values of one store family are encoded.
+// Record describes how the values of one store family are encoded. A family is the set of all stored records of one type, such as "pods".
 type Record struct {
 	family  string
 	toProto func(v any) proto.Message // returns nil for a value of another type
@@ -37,7 +37,7 @@ func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromPro
 	}
 }
 
-// internalRecords are the families that only muster writes.
+// internalRecords lists the record types that only muster itself writes. Users cannot create them.
 var internalRecords = []Record{
 	NewRecord("podstatus", ReportedStatusToProto, ReportedStatusFromProto),
 	NewRecord("bindings", enc.binding, parseWith(dec.binding)),
@@ -69,15 +69,16 @@ func decode[M proto.Message, T any](data []byte, m M, convert func(M) (T, error)
 
 // Codec converts the values in the store to bytes and back.
 type Codec struct {
-	// Kinds is kind.Records(). Without it, the codec supports only the families that muster itself writes.
+	// Kinds lists the record types of API objects, and is normally set to kind.Records(). If it is empty, the codec supports only
+	// muster's internal record types.
 	Kinds []Record
-	// Secrets encrypts Secrets. If it is nil, Encode rejects them.
+	// Secrets is used to encrypt and decrypt Secret objects. If it is nil, Encode returns an error for a Secret.
 	Secrets Sealer
-	// Specs lets decoded pods with equal specs share memory. It may be nil.
+	// Specs is a cache through which decoded pods share memory if their specs are equal. It may be nil.
 	Specs *SpecCache
 }
 
-// Encode returns the stored form of v. Equal values have equal bytes, except for Secrets.
+// Encode returns the bytes to store for v. Equal values produce equal bytes. Secrets are an exception, because they are encrypted.
 func (c Codec) Encode(v any) ([]byte, error) {
 	if s, ok := v.(*spec.Secret); ok {
 		m, err := c.seal(s)
@@ -114,8 +115,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	return nil, fmt.Errorf("unknown family %q", family)
 }
 
-// Equal reports whether a and b have the same stored form. It always returns false for the kinds in internal/kind, so compare
-// their messages instead.
+// Equal reports whether a and b have the same stored form. It does not support the object types in internal/kind, and always
+// returns false for them. To compare such objects, compare their protobuf messages.
 func Equal(a, b any) bool {
 	x, errA := Codec{}.Encode(a)
 	y, errB := Codec{}.Encode(b)

@@ -219,7 +219,8 @@ func decodeOptionalDuration(p *parser, d *durationpb.Duration) *time.Duration {
 	return new(decodeDuration(p, d))
 }
 
-// negativeIfUnset returns -1 for a missing duration. Plain values use -1 for "not measured" and for spec.UnsetGrace.
+// negativeIfUnset converts a duration, and returns -1 if d is nil. In package spec, -1 means "not measured", and is also the
+// value of UnsetGrace.
 func negativeIfUnset(p *parser, d *durationpb.Duration) time.Duration {
 	if d == nil {
 		return -1

@@ -15,8 +15,8 @@ import (
 // encoder declares the conversions from plain values to messages, and goverter implements it in convert_gen.go. Fields are matched by
 // name, ignoring case. A nested type needs a method only if its field names differ or hand-written code converts it.
 //
-// A function whose name starts with "encode" converts every value of its argument's type. Several of them omit empty messages. That
-// is part of the stored format: records are compared by their bytes.
+// If the name of a function starts with "encode", goverter uses that function for every value of its argument's type. Several of these
+// functions return nil instead of an empty message. Do not change that behavior, because stored records are compared by their bytes.
 //
 // goverter:converter
 // goverter:name pbEncoder
@@ -226,7 +226,7 @@ func encodeOptionalDuration(d *time.Duration) *durationpb.Duration {
 
 func unsetIfZero(d time.Duration) *durationpb.Duration { return encodeOptionalDuration(nonZero(&d)) }
 
-// unsetIfNegative converts a duration that is negative if it was not measured.
+// unsetIfNegative converts a duration. It returns nil for a negative duration, which means "not measured".
 func unsetIfNegative(d time.Duration) *durationpb.Duration {
 	if d < 0 {
 		return nil

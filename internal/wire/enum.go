@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The converters of enums. Each lists the plain values in the order of their numbers in the proto file, starting at 1.
+// These functions convert enum values to and from protobuf. Each call of enum must list the values from package spec in the order
+// of their numbers in the proto file. The first value has the number 1.
 var (
 	encodeFailoverClass, decodeFailoverClass = enum[musterv1.FailoverClass](required, spec.Fast, spec.Fenced, spec.Stay)
 	encodeLeaseState, decodeLeaseState       = enum[musterv1.LeaseState](required, spec.LeaseOpen, spec.LeaseSealing, spec.LeaseSealed)
@@ -40,7 +41,8 @@ var (
 	encodeNodePolicy, decodeNodePolicy   = enum[musterv1.NodePolicy](optional, spec.PolicyHonor, spec.PolicyIgnore)
 )
 
-// An optional enum decodes UNSPECIFIED to the zero value and leaves it to defaulting and validation. A required enum rejects it.
+// These constants define how UNSPECIFIED is decoded. For an optional enum, it becomes the zero value, which package spec later
+// replaces with a default or rejects. For a required enum, UNSPECIFIED is an error.
 const optional, required = true, false
 
 type protoEnum interface {
@@ -48,7 +50,8 @@ type protoEnum interface {
 	protoreflect.Enum
 }
 
-// enum returns converters that map values[i] to the number i+1 and back. Other plain values are encoded as UNSPECIFIED.
+// enum returns two functions that convert values[i] to the protobuf number i+1 and back. A value that is not in the list is
+// encoded as UNSPECIFIED.
 func enum[E protoEnum, T comparable](allowUnspecified bool, values ...T) (func(T) E, func(p *parser, e E) T) {
 	toProto := func(v T) E { return E(slices.Index(values, v) + 1) }
 	fromProto := func(p *parser, e E) (zero T) {
@@ -63,7 +66,7 @@ func enum[E protoEnum, T comparable](allowUnspecified bool, values ...T) (func(T
 	return toProto, fromProto
 }
 
-// parseEnum converts an enum value by itself. The error has no field path.
+// parseEnum converts a single enum value that is not part of a message. Its error therefore has no field path.
 func parseEnum[E, T any](e E, convert func(*parser, E) T) (T, error) {
 	var p parser
 	v := convert(&p, e)

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// parser records the first invalid value that a conversion encounters. The value's field path is looked up afterwards, so valid input
-// does not pay for building paths.
+// parser records the first invalid value that a conversion encounters. The field path of that value is looked up only after the
+// conversion. This avoids the cost of building paths when the input is valid.
 type parser struct{ invalid *invalidValue }
 
 type invalidValue struct {
@@ -23,7 +23,8 @@ func (p *parser) reject(value any, err error) {
 	}
 }
 
-// err returns the recorded error, prefixed with the path of the invalid value in root. It returns nil if the input was valid.
+// err returns the recorded error, or nil if the input was valid. The error starts with the field path of the invalid value within
+// the given message.
 func (p *parser) err(root proto.Message) error {
 	if p.invalid == nil {
 		return nil
@@ -34,7 +35,8 @@ func (p *parser) err(root proto.Message) error {
 	return p.invalid.err
 }
 
-// findField returns the path of the first field in m that contains target, such as ".spec.containers[0].restart_policy".
+// findField searches m for the given value. It returns the path of the first field that has this value, such as
+// ".spec.containers[0].restart_policy".
 func findField(m protoreflect.Message, target any) (string, bool) {
 	if m.Interface() == target {
 		return "", true
@@ -61,7 +63,7 @@ func findField(m protoreflect.Message, target any) (string, bool) {
 	return "", false
 }
 
-// parse converts pb with a method of dec. It treats a nil message as an empty one.
+// parse converts pb with the given function, which is a method of the generated decoder. It treats a nil message as an empty message.
 func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) {
 	if m := pb.ProtoReflect(); !m.IsValid() {
 		pb = m.New().Interface().(M)
@@ -71,7 +73,7 @@ func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) 
 	return v, p.err(pb)
 }
 
-// parseWith turns a method of dec into a FromProto function.
+// parseWith wraps a method of the generated decoder in a function that takes a message and returns a value and an error.
 func parseWith[M proto.Message, T any](convert func(*parser, M) T) func(M) (T, error) {
 	return func(pb M) (T, error) { return parse(pb, convert) }
 }

@@ -36,13 +36,15 @@ func ProbeAttemptToProto(id spec.ProbeID, a *spec.Attempt) *musterv1.ProbeAttemp
 	return enc.probeAttempt(spec.ProbeAttempt{ID: id, Attempt: *a})
 }
 
-// HandleAttempt is a probe attempt. Handle is the number that identifies the probe within a session.
+// HandleAttempt is a probe attempt together with the probe's handle. A handle is a number that identifies a probe within an
+// agent's session.
 type HandleAttempt struct {
 	Handle  uint32
 	Attempt spec.Attempt
 }
 
-// HandleState is the state of a probe. Its ID, Pod, Handler and Period are not sent, because the handle implies them.
+// HandleState is the state of a probe, together with the number (handle) that identifies the probe within a session. The fields
+// ID, Pod, Handler and Period of the state are not sent, because the receiver can look them up by the handle.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState
@@ -56,12 +58,12 @@ type Results struct {
 	Dropped uint64
 }
 
-// micros converts d to microseconds, clamped so that the result plus one fits in 32 bits.
+// micros converts d to microseconds. It limits the result to the range from 0 to MaxUint32-1, so that plusOne can add 1 without overflow.
 func micros(d time.Duration) uint32 {
 	return uint32(min(max(d.Microseconds(), 0), math.MaxUint32-1))
 }
 
-// plusOne encodes d as microseconds plus one, which reserves 0 for "not measured".
+// plusOne encodes d as the number of microseconds plus one. A negative duration, which means "not measured", is encoded as 0.
 func plusOne(d time.Duration) uint32 {
 	if d < 0 {
 		return 0
@@ -76,8 +78,11 @@ func minusOne(v uint32) time.Duration {
 	return time.Duration(v-1) * time.Microsecond
 }
 
-// ResultsToProto encodes a batch in columns, which omit the output and the instance of attempts. Start times are truncated to
-// microseconds in both Results and Changes, because the receiver recognizes an attempt that appears in both by its start time.
+// ResultsToProto encodes a batch. The attempts are encoded in columns, with one list per field. Their Output and Instance fields
+// are not sent.
+//
+// The same attempt may appear in both Results and Changes, and the receiver recognizes it by its start time. Start times are
+// therefore truncated to microseconds in both lists.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	pb := &agentv1.ResultBatch{Dropped: r.Dropped}
 	if n := len(r.Results); n > 0 {
@@ -104,7 +109,7 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 		}
 		if c.State.Last != nil {
 			change.Last = ProbeAttemptToProto(c.State.ID, c.State.Last)
-			change.Last.Container, change.Last.Kind = "", 0 // implied by the handle
+			change.Last.Container, change.Last.Kind = "", 0 // the receiver looks these up by c.Handle
 			change.Last.Time = encodeTime(c.State.Last.Start.Truncate(time.Microsecond))
 		}
 		pb.Changes = append(pb.Changes, change)
@@ -131,7 +136,8 @@ func unpackOutcome(p *parser, n uint32) unpackedOutcome {
 	return unpackedOutcome{decodeOutcome(p, musterv1.ProbeOutcome(n&15)), decodeResult(p, musterv1.ProbeResult(n>>4))}
 }
 
-// outcomeTable returns a lookup table for unpackOutcome, which is too slow to call for every attempt. Invalid entries are zero.
+// outcomeTable returns a table of precomputed results of unpackOutcome. That function is too slow to call for every attempt. The
+// entries for invalid inputs are zero.
 var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	var table [256]unpackedOutcome
 	for n := range table {
@@ -142,7 +148,7 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	return &table
 })
 
-// Attempts yields each attempt with its handle. The pointer is valid only until the next iteration.
+// Attempts yields each attempt with the number (handle) of its probe. The pointer is valid only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb, table := r.pb, outcomeTable()
@@ -160,8 +166,8 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	}
 }
 
-// ResultsFromProto is the inverse of ResultsToProto. It rejects columns of unequal length, more than MaxResults entries and
-// unknown outcomes. The result refers to the columns of pb.
+// ResultsFromProto is the inverse of ResultsToProto. It returns an error if the columns differ in length, if there are more than
+// MaxResults entries, or if an outcome is unknown. The result shares memory with pb.
 func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	p := &parser{}
 	n := len(pb.GetHandle())

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxRestartBatch limits the pods in a message of restart permits or restart reports.
+// MaxRestartBatch is the maximum number of pods in one message of restart permits or restart reports.
 const MaxRestartBatch = 5000
 
 // RestartPermitsToProto converts the restart permits of a node's pods.
@@ -18,7 +18,8 @@ func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
 	return &agentv1.RestartGuards{Pods: enc.restartPermits(all)}
 }
 
-// RestartPermitsFromProto is the inverse of RestartPermitsToProto. It rejects too many entries and a release time out of range.
+// RestartPermitsFromProto is the inverse of RestartPermitsToProto. It returns an error if there are more than MaxRestartBatch
+// entries, or if ReleaseAfter is out of range.
 func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, error) {
 	if n := len(pb.GetPods()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
@@ -53,7 +54,8 @@ func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	return pb
 }
 
-// RestartReportsFromProto is the inverse of RestartReportsToProto. It rejects too many entries and negative durations.
+// RestartReportsFromProto is the inverse of RestartReportsToProto. It returns an error if there are more than MaxRestartBatch
+// entries, or if a duration is negative.
 func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, error) {
 	if n := len(pb.GetWords()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)

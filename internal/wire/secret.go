@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// SecretToProto converts a Secret without encrypting it. Unreadable becomes the annotation spec.AnnotationUnreadable.
+// SecretToProto converts a Secret without encrypting it. If the field s.Unreadable is set, its text is put into the annotation
+// spec.AnnotationUnreadable.
 func SecretToProto(s *spec.Secret) *musterv1.Secret {
 	pb := enc.secret(s)
 	if s.Unreadable != "" {
@@ -27,7 +28,7 @@ func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(p
 
 var errNoKey = errors.New("there is no key to decrypt it with")
 
-// Sealer encrypts Secrets for the store. Data that was sealed for one path cannot be opened under another path.
+// Sealer encrypts and decrypts Secrets for the store. Open can decrypt data only if it is given the same path that was passed to Seal.
 type Sealer interface {
 	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
 	Open(path, keyID string, sealed []byte) ([]byte, error)
@@ -56,8 +57,8 @@ func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
 	return &musterv1.SealedSecret{Meta: MetaToProto(s.Meta), Type: s.Type, Sealed: sealed, KeyId: id}, nil
 }
 
-// unseal is the inverse of seal. If the key is missing or wrong, it returns a Secret with Unreadable set instead of an error, so that the
-// rest of the store can still be loaded.
+// unseal decrypts a stored Secret. A missing or wrong key is not an error, so that the rest of the store can still be loaded. In
+// that case, unseal returns a Secret whose Unreadable field is set.
 func (c Codec) unseal(pb *musterv1.SealedSecret) (*spec.Secret, error) {
 	meta, err := MetaFromProto(pb.GetMeta())
 	if err != nil {

@@ -28,7 +28,8 @@ func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
 	return spec.NetworkNode{Node: pb.GetNode(), Address: address, PodCIDR: cidr}, nil
 }
 
-// NamedServiceToProto converts the route of a Service for agents. Agents that predate virtual addresses ignore the message's spec.
+// NamedServiceToProto converts the route of a Service to a message for agents. Older agents, which do not support virtual
+// addresses, ignore the Spec field of the message.
 func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
 	policy := map[bool]string{true: spec.TrafficLocal}
 	pb := &agentv1.NamedService{
@@ -49,7 +50,8 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 	return pb
 }
 
-// NamedServiceFromProto is the inverse of NamedServiceToProto. A Service without a spec, from an older coordinator, is headless.
+// NamedServiceFromProto is the inverse of NamedServiceToProto. Older coordinators do not set the Spec field of the message. Such
+// a Service is treated as headless.
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
 	r := &spec.ServiceRoute{

@@ -10,21 +10,22 @@ import (
 )
 
 const (
-	// maxSpecs limits the cached specs. A full cache is simply cleared, since the pods of a template usually arrive together.
+	// maxSpecs limits the number of cached specs. When the cache is full, all entries are removed. This costs little, because
+	// pods with the same spec are usually decoded at about the same time.
 	maxSpecs = 4096
 	// maxSharedSpec limits the encoded size of a cached spec, in bytes.
 	maxSharedSpec = 16 << 10
 )
 
-// SpecCache lets pods with identical specs, such as those of a Deployment, share one decoded spec. This saves time and memory. It
-// is safe for concurrent use.
+// SpecCache saves time and memory when decoding pods. If several pods have identical specs, as in a Deployment, they share one
+// decoded spec. A SpecCache is safe for concurrent use.
 type SpecCache struct {
 	mu sync.Mutex
 	// specs is keyed by the encoded spec.
 	specs map[string]spec.PodSpec
 }
 
-// decode decodes a pod record. A nil cache decodes without sharing.
+// decode decodes a stored pod. If s is nil, the pod is decoded without a cache.
 func (s *SpecCache) decode(data []byte) (any, error) {
 	meta, encoded := splitPod(data)
 	if s == nil || len(encoded) == 0 || len(encoded) > maxSharedSpec {
@@ -52,7 +53,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	return v, nil
 }
 
-// splitPod splits a pod record into the encoded spec and the bytes before it. Both are nil unless the spec is the last field.
+// splitPod splits a stored pod into two parts: the bytes before the spec, and the encoded spec. If the spec is not the last
+// field, it returns nil for both parts.
 func splitPod(data []byte) (before, encoded []byte) {
 	for at := 0; at < len(data); {
 		number, kind, n := protowire.ConsumeTag(data[at:])

@@ -38,14 +38,15 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the usage of a container, which is identified by the handle of its liveness probe.
+// HandleUsage is the resource usage of a container. Handle identifies the container. It is the number that the session uses for
+// the container's liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's usage in columns. age is the time since the measurement. The containers argument replaces
-// u.Containers.
+// UsageBatchToProto encodes a node's usage in columns, with one list per field. The age parameter is the time that has passed
+// since the measurement. The usage of containers is taken from the last parameter, and u.Containers is ignored.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{
@@ -60,8 +61,8 @@ func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []Handle
 	return pb
 }
 
-// UsageBatchFromProto is the inverse of UsageBatchToProto. It sets At to now minus the batch's age. It rejects columns of unequal
-// length and more than MaxUsages containers.
+// UsageBatchFromProto is the inverse of UsageBatchToProto. It computes NodeUsage.At by subtracting the age of the batch from the
+// given time. It returns an error if the columns differ in length, or if there are more than MaxUsages containers.
 func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage, []HandleUsage, error) {
 	n := len(pb.GetHandle())
 	switch {
@@ -95,7 +96,7 @@ func LatenessToProto(l spec.ProbeLateness) *musterv1.ProbeLateness {
 	return &musterv1.ProbeLateness{Begun: l.Started, Late: l.Late, Most: durationpb.New(l.Max), Overloaded: l.Overloaded}
 }
 
-// knownPlusOne encodes v as v+1, which reserves 0 for "unknown".
+// knownPlusOne encodes v as v+1. A negative value, which means "unknown", is encoded as 0.
 func knownPlusOne(v int64) uint64 {
 	if v < 0 {
 		return 0

@@ -208,7 +208,8 @@ func TestNilMessagesDecodeAsUnset(t *testing.T) {
 	}
 }
 
-// The lists in enum.go depend on the order of their values, so this test compares them with the names in the proto files.
+// The lists in enum.go are correct only if their values are in the right order. This test checks the order by comparing each
+// value with its name in the proto file.
 func TestEveryEnumValueMapsToThePlainValueOfTheSameName(t *testing.T) {
 	checkEnum(t, encodeFailoverClass, decodeFailoverClass)
 	checkEnum(t, encodeLeaseState, decodeLeaseState)
@@ -241,7 +242,8 @@ func checkEnum[E protoEnum, T any](t *testing.T, toProto func(T) E, fromProto fu
 	}
 }
 
-// attempt draws an attempt that the columns of a batch can represent. It has microsecond precision and no instance or output.
+// attempt generates a random attempt that a batch can encode without loss. Its times have microsecond precision, and its Instance
+// and Output fields are empty.
 func attempt(t *rapid.T, base time.Time) spec.Attempt {
 	us := func(name string, most int64) time.Duration {
 		return time.Duration(rapid.Int64Range(0, most).Draw(t, name)) * time.Microsecond
@@ -268,7 +270,7 @@ func TestResultBatchRoundTrips(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "changes") {
 			s := spectest.Draw[spec.ProbeState](t)
-			// These fields are not sent, because the handle implies them.
+			// These fields are not sent, because the receiver looks them up by the probe's handle.
 			s.ID, s.Pod, s.Handler, s.Period = spec.ProbeID{}, spec.ObjectName{}, "", 0
 			if s.Last != nil {
 				s.Last.Start = s.Last.Start.Truncate(time.Microsecond)
@@ -384,7 +386,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// goverter encodes a zero struct as an empty message by default. For a new field, that would change the bytes of all existing records.
+// By default, goverter encodes a zero struct as an empty message instead of omitting it. Adding a struct field would then change
+// the encoding of all existing records.
 func TestZeroStructsAreLeftOutOfRecords(t *testing.T) {
 	pod := PodToProto(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{}}}})
 	service := ServiceToProto(&spec.Service{Spec: spec.ServiceSpec{Ports: []spec.ServicePort{{}}}})

@@ -94,7 +94,8 @@ func (c *Collector) Metric(name string) map[string]string {
 	return c.metrics[name]
 }
 
-// Log returns the string attributes of the log record with the given message and of its resource, or nil if it was not received.
+// Log finds the log record with the given message. It returns the string attributes of the record and of the record's resource.
+// It returns nil if no such record was received.
 func (c *Collector) Log(message string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

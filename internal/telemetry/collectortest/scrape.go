@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// BenchmarkScrape reports the CPU time of a gzip-compressed scrape, including garbage collection, and the uncompressed size.
-// It fails if either exceeds its limit.
+// BenchmarkScrape measures a scrape of h. It reports the CPU time of a gzip-compressed scrape, including garbage collection. It
+// also reports the uncompressed size of the response. It fails if the time exceeds maxCPU or the size exceeds maxBytes.
 func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxBytes int) {
 	scrape := func(encoding string) int {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
