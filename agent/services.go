@@ -31,7 +31,8 @@ type services struct {
 	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxy
 }
 
-// newServices completes cfg and builds the proxy. It notifies changed when the proxy's status changes.
+// newServices fills in the remaining fields of cfg and builds the proxy. The given channel is notified whenever the proxy's
+// status changes.
 func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
@@ -71,7 +72,8 @@ func (s *services) update(u spec.ServiceUpdate) {
 	}
 	u.Services = maps.Clone(u.Services)
 	for name, route := range u.Services {
-		// A packet from a loopback address can't leave the machine, so clients must dial such endpoints directly.
+		// This node has a loopback address, and packets from such an address can't leave the machine. If the Service has
+		// endpoints on other machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
 		if s.loopback && route != nil && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
 			direct := *route
 			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct
@@ -89,17 +91,19 @@ func onOtherMachine(e spec.Endpoint) bool {
 	return !here
 }
 
-// leave removes the proxy rules after the node was deleted. A node on loopback keeps them, because it shares them with other agents.
+// leave removes the proxy rules after the node was deleted. If the node has a loopback address, the rules stay, because other
+// agents on this machine share them.
 func (s *services) leave() {
 	if s.proxy != nil && !s.loopback {
 		s.proxy.Update(spec.ServiceUpdate{Full: true})
 	}
 }
 
-// ErrNoIdentity means that no agent has joined with a data directory, or that its identity can't be read.
+// ErrNoIdentity means that a data directory contains no readable agent identity, for example because its agent never joined a cluster.
 var ErrNoIdentity = errors.New("no agent's identity in the data directory")
 
-// CleanNetwork removes the links, routes and nftables rules that the agent of a data directory has left. It fails while the agent runs.
+// CleanNetwork removes the links, routes and nftables rules that a stopped agent has left behind. dataDir is that agent's data
+// directory. It fails if the agent is still running.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
 	instance, instanceErr := lease.Instance(dataDir)

@@ -38,8 +38,8 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession connects to a coordinator, after replacing an expired or revoked certificate. lastErr is the error that ended the
-// previous session.
+// dialSession connects to a coordinator. If the agent's certificate is expired or revoked, it replaces the certificate first.
+// lastErr is the error that ended the previous session.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
 	if reason.Of(lastErr) == reason.Revoked { // the node was deleted
 		a.services.leave()
@@ -72,14 +72,15 @@ func (a *Agent) checkSession(context.Context) error {
 	}
 }
 
-// dialer connects to one of the coordinators in join. It stays with the same coordinator for as long as that accepts sessions.
+// dialer connects to one of the coordinators in the list join. It keeps using the same coordinator until an attempt to open a
+// session fails.
 type dialer struct {
 	join        []string
 	ca          *x509.Certificate
 	certificate *identity.Holder
 	// connected is called with the local address of each session's connection.
 	connected   func(netip.Addr)
-	current     atomic.Uint32 // index into join, modulo its length
+	current     atomic.Uint32 // the coordinator in use is join[current%len(join)]
 	unconfirmed atomic.Bool   // the latest session attempt has not been accepted
 }
 
@@ -90,8 +91,8 @@ func (d *dialer) beginSession() {
 	}
 }
 
-// dial connects for a call outside the session. Such a connection must not change the node's address, because the session would not
-// report the change.
+// dial opens a connection for a call that is not part of the session. It does not update the node's address from this connection,
+// because the session would not report the new address.
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
 
 func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
@@ -102,7 +103,8 @@ func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 
-// leasedPods passes assignments to the lease before the runner sees them, so that fenced pods can get a slot in the fence page.
+// leasedPods wraps the runner, and passes all assignments to the lease first. The lease needs them to give each fenced pod a slot
+// in the fence page, the shared memory that stores the pods' deadlines.
 type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease

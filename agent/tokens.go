@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// tokenCacheTTL is how long an accepted token is trusted without another review. It limits the delay of a revocation.
+	// tokenCacheTTL is how long the agent trusts an accepted token before it asks the coordinator again. A revoked token can keep
+	// working for this long.
 	tokenCacheTTL = time.Minute
-	// maxCachedTokens limits the cache, which needs one entry per monitoring system.
+	// maxCachedTokens limits the number of cached tokens. Each monitoring system needs only one entry.
 	maxCachedTokens = 64
 	// reviewTimeout limits the wait for the coordinator to validate a token. It is half of Prometheus' default scrape timeout.
 	reviewTimeout = 5 * time.Second
@@ -28,8 +29,9 @@ const (
 type tokenCache struct {
 	review   func(ctx context.Context, token string) error
 	accepted *lru.Cache[[sha256.Size]byte, time.Time]
-	// unknown rate-limits the validation of uncached tokens, so that unauthenticated peers can't overload the coordinator.
-	// The rate is low, because a peer can use every agent, and each review costs a TLS handshake.
+	// unknown limits how often the agent asks the coordinator about tokens that are not cached. This keeps unauthenticated peers
+	// from overloading the coordinator. The rate is low, because a peer can send tokens to all agents, and each request costs a
+	// TLS handshake.
 	unknown *rate.Limiter
 }
 
@@ -56,7 +58,7 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	if err == nil {
 		c.accepted.Add(key, time.Now())
 	} else if code := status.Code(err); known && (code == codes.Unavailable || code == codes.DeadlineExceeded) {
-		c.accepted.Add(key, reviewed) // still expired, but exempt from the rate limit when the coordinator returns
+		c.accepted.Add(key, reviewed) // keep the expired entry, so that the token's next review is not rate-limited
 	}
 	return err
 }

@@ -14,7 +14,8 @@ import (
 type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// releasedAt is when the agent allowed one restart without a coordinator. It is zero otherwise.
+	// releasedAt is the time at which the agent allowed one restart by itself, while it had no coordinator. It is zero if there
+	// is no such permission.
 	releasedAt time.Time
 	// sent is the last report that was sent, and sentRestart is the restart time in that report. Both are valid only if everSent is set.
 	sent        spec.RestartReport
@@ -57,8 +58,8 @@ func (g *limiterState) enable(on bool) {
 	}
 }
 
-// SetRestartPermits replaces the restart permits of all pods, and turns the limiter off for pods without one. It also marks the
-// coordinator as connected.
+// SetRestartPermits replaces the restart permits of all pods. If a pod has no permit in the list, its limiter is turned off. The
+// call also marks the coordinator as connected.
 func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,7 +86,8 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected records that the session has ended. Permits stay valid, and the runner slowly releases deferred restarts by itself.
+// Disconnected records that the session has ended. Restart permits stay valid. Until the next session, the runner itself allows
+// deferred restarts, at a slow rate.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,8 +96,8 @@ func (r *Runner) Disconnected() {
 	}
 }
 
-// releaseDeferredLocked allows restarts while no coordinator is connected. For each Deployment, it releases the oldest deferred
-// restart once per ReleaseAfter.
+// releaseDeferredLocked allows deferred restarts while no coordinator is connected. It allows one restart per Deployment in each
+// ReleaseAfter interval, and chooses the pod that has waited longest.
 func (r *Runner) releaseDeferredLocked(now time.Time) {
 	if r.disconnectedAt.IsZero() {
 		clear(r.releasedAt)
@@ -141,7 +143,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		pe.limiter.savedRestart = s.Last
 		r.saveLocked(pe)
 		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
-			pe.limiter.releasedAt = time.Time{} // a release allows only one restart
+			pe.limiter.releasedAt = time.Time{} // the agent allowed only one restart, which has now happened
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
@@ -149,8 +151,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport returns the pod's restart report and the time of its last restart. changed is true if either differs from the
-// last values sent. The report's Ago field is left unset.
+// restartReport returns the pod's restart report and the time of its last restart. The result changed is true if the report or
+// the time has changed since the last report was sent. The report's Ago field is left unset.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -160,8 +162,8 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts waits for changed restart reports and returns them. If all is set, it immediately returns the reports of all pods
-// under a limiter. It fails only when ctx ends.
+// NextRestarts waits until some restart reports have changed, and returns those reports. If the argument all is true, it does not
+// wait, and returns the report of every pod whose restarts are limited. It fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

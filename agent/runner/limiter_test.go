@@ -36,7 +36,7 @@ func (b *fixture) fail(uid string, fails bool) {
 	b.settle(10 * time.Millisecond)
 }
 
-// restartReports returns the changed restart reports, or all of them, sorted by pod.
+// restartReports returns the restart reports, sorted by pod. If the argument all is false, it returns only the reports that have changed.
 func (b *fixture) restartReports(all bool) []spec.RestartReport {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), time.Millisecond)
@@ -93,7 +93,7 @@ func TestLimitedPodRestartsOnlyWithPermitAndReportsIt(t *testing.T) {
 			t.Errorf("failing again after a recovery: %+v", w)
 		}
 		b.r.SetRestartPermits(nil)
-		b.settle(time.Minute) // allow for the back-off
+		b.settle(time.Minute) // wait until the restart back-off has passed
 		if b.calls("StartContainer") != 5 || len(b.restartReports(true)) != 0 {
 			t.Errorf("without a restart limit: %d starts, reports %+v", b.calls("StartContainer"), b.restartReports(true))
 		}

@@ -81,7 +81,7 @@ func startNode(t *testing.T, dir string) *node {
 	return n
 }
 
-// until polls the pod's status until ok returns true.
+// until polls the pod's status until the callback ok returns true.
 func (n *node) until(t *testing.T, what string, ok func(spec.ReportedStatus, bool) bool) spec.ReportedStatus {
 	t.Helper()
 	deadline := time.Now().Add(15 * time.Second)
@@ -191,7 +191,7 @@ func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
 	out := filepath.Join(dir, "out")
 	log := filepath.Join(out, "log")
 	p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: out, HostPathType: "DirectoryOrCreate"}}
-	// serve returns a command that logs its start and its exit on SIGTERM.
+	// serve returns a shell command that logs one line when it starts. On SIGTERM, the command logs another line and exits.
 	serve := func(name string) []string {
 		return []string{
 			"/bin/sh", "-c",

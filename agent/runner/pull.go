@@ -23,11 +23,12 @@ const (
 	// A pull's progress is first reported after progressFirst, and then at intervals of progressEvery. Each report causes a write
 	// to etcd.
 	progressFirst, progressEvery = time.Second, 5 * time.Second
-	// imagePoll is how often a container in back-off checks the local store and its pull secrets.
+	// imagePoll is the polling interval after a failed pull. Each poll checks whether the image has appeared on the node or the
+	// pull secrets have changed.
 	imagePoll = time.Second
 )
 
-// runsImages reports whether containers run in their images. Otherwise they all run host commands.
+// runsImages reports whether this node supports container images. If it does not, every container runs a command from the host.
 func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
 
 // puller is one attempt to get a container's image.
@@ -36,7 +37,8 @@ type puller struct {
 	entry *podEntry
 	pod   *spec.Pod
 	sc    *spec.Container
-	// auth has the pull secrets at the start of the attempt. stored is whether the node had the image at that time.
+	// auth contains the pull secrets as they were when the attempt started. stored is true if the node already had the image at
+	// that time.
 	auth   []container.DockerConfig
 	stored bool
 }
@@ -63,7 +65,8 @@ func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	})
 }
 
-// update calls change under the lock and syncs the pod. It does nothing if the pod is gone, since a canceled pull may outlive it.
+// update takes the runner's lock, calls the function change, and syncs the pod. It does nothing if the pod has been removed,
+// which can happen before a canceled pull returns.
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
@@ -127,8 +130,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress updates the container's waiting message until done is closed. A pod's events are rate-limited, so only updates
-// 1, 4, 16 and so on also record an event.
+// reportProgress shows the pull's progress in the container's waiting message, until the channel done is closed. It also records
+// an event for the 1st, 4th, 16th update and so on. It skips the other updates because a pod's events are rate-limited.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// imageStore is a fake store. A reference's prefix chooses how its registry behaves: slow, down, full or private.
+// imageStore is a fake image store. The image names "slow", "down", "full" and "private" simulate different problems during a pull.
 type imageStore struct {
 	container.Images
 	local         sync.Map
@@ -92,8 +92,8 @@ func (b *fixture) run(p *spec.Pod) {
 	b.fullSync(1, fast(p, 1))
 }
 
-// wantAfter waits for d and checks the containers of pod "a". For each container, want lists the waiting reason, or the image ID
-// if the container is not waiting.
+// wantAfter waits for the duration d, and then compares the containers of pod "a" with the list want. The expected value of a
+// waiting container is the reason why it waits. For any other container, it is the image ID.
 func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)

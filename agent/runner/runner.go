@@ -24,15 +24,15 @@ type Runner struct {
 	wg            sync.WaitGroup
 	startSlots    chan struct{}
 	writeSlots    chan struct{}
-	listNow       chan struct{} // triggers a listing of the runtime
+	listNow       chan struct{} // makes listLoop list the runtime's pods immediately
 	wake          chan struct{} // makes Run recompute its timer
-	statusReady   chan struct{} // wakes Next
-	reopen        chan struct{} // a fenced pod needs a new session
+	statusReady   chan struct{} // wakes the method Next
+	reopen        chan struct{} // notified when a fenced pod needs a new session to restart
 	restartsReady chan struct{} // wakes NextRestarts
 	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
 	configs      configs
-	// listedOnce is closed after the first complete listing of the runtime.
+	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
 	listedOnce chan struct{}
 
 	mu   sync.Mutex
@@ -40,13 +40,13 @@ type Runner struct {
 	pods map[container.PodRef]*podEntry
 	// session is the number of the newest session that has sent assignments.
 	session int64
-	// listing is the sequence number of the latest listing. complete is set after the first listing that covered all pods.
+	// listing is the sequence number of the latest call to Runtime.List. complete becomes true when such a call has returned all pods.
 	listing     uint64
 	complete    bool
 	diskFailed  bool
 	statusQueue []*podEntry
-	// disconnectedAt is when the session ended, or zero while connected. releasedAt has the last time that a deferred restart was
-	// released without a coordinator, by Deployment UID.
+	// disconnectedAt is the time at which the session ended, or zero while connected. releasedAt maps the UID of a Deployment to
+	// the last time at which the runner allowed a deferred restart without a coordinator.
 	disconnectedAt time.Time
 	releasedAt     map[string]time.Time
 }
@@ -68,8 +68,8 @@ type podEntry struct {
 	spared bool
 
 	seen pod.Observed
-	// minListing is the number of the first runtime listing that reflects the pod's last action. Until that listing arrives,
-	// stale is set and the observed state must not be used.
+	// minListing is the sequence number of the first Runtime.List call that will show the effect of the pod's last action. Until
+	// that call returns, stale is true and the field seen must not be used.
 	minListing uint64
 	stale      bool
 
@@ -81,11 +81,12 @@ type podEntry struct {
 	fenced   bool
 	fencedIn int64
 	slot     int
-	// decided is the time of the last sync. recheck is the time of the next timed sync, or zero.
+	// decided is the time at which the pod was last synced. recheck is the time at which it must be synced again, or zero if no
+	// sync is scheduled.
 	decided, recheck time.Time
 	rows             map[spec.ProbeID]rowState
 	removing         bool
-	// written has the last written version of each volume.
+	// written maps each volume to the version of its content that was last written.
 	written map[string]volumeVersion
 	limiter limiterState
 	// costs tracks the probe cost of each container that has a CPU limit.
@@ -95,7 +96,7 @@ type podEntry struct {
 	hooks map[string]context.CancelFunc
 	// links are the Service environment variables from the last start of a container.
 	links []string
-	// pulls and images have the cancel function and the result of each container's latest pull.
+	// pulls maps each container to the function that cancels its latest pull. images maps each container to the result of that pull.
 	pulls  map[string]context.CancelFunc
 	images map[string]*container.Image
 
@@ -110,7 +111,7 @@ type podEntry struct {
 	sentAt  time.Time
 }
 
-// rowState is the state of a probe that was last passed to the prober.
+// rowState records the settings that the runner last passed to the prober for one probe.
 type rowState struct {
 	row pod.Probe
 	ip  string
@@ -172,7 +173,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// syncDue applies queued probe reports, syncs the pods that are due, and returns when it should be called next.
+// syncDue applies the queued probe reports and syncs the pods that need it. It returns the time at which it should be called again.
 func (r *Runner) syncDue() (next time.Time) {
 	byUID := r.deps.Reports.take()
 	r.mu.Lock()
@@ -244,7 +245,8 @@ func (r *Runner) listLoop(ctx context.Context) {
 	}
 }
 
-// applyListing updates the entries from listing number n and syncs those that changed.
+// applyListing updates the pod entries from the runtime's list of pods, and syncs the entries that changed. n is the sequence
+// number of the list.
 func (r *Runner) applyListing(n uint64, l container.List) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -302,13 +304,13 @@ func (r *Runner) SetHostIP(ip string) {
 
 func (r *Runner) hostIP() string { return *r.host.Load() }
 
-// observed converts the runtime's view of a pod for the state machine. p is nil if the sandbox does not exist.
+// observed converts a pod from the runtime into the input of the pod's state machine. p is nil if the sandbox does not exist.
 func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 	if p == nil {
 		return pod.Observed{Known: true}
 	}
 	s := pod.Observed{Known: true, Exists: true, CreatedAt: p.CreatedAt, Dead: p.Dead, DeadReason: p.DeadReason, Fence: p.Fence, IP: p.IP}
-	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the runtime only knows the node's address at creation time
+	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the node's address may have changed since the sandbox was created
 		s.IP = r.hostIP()
 	}
 	for i := range p.Containers {
@@ -327,12 +329,13 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether pe is an older binding with the same pod UID or name. It must stop before next can start.
+// precedes reports whether the binding pe is older than the binding next, and has the same pod UID or name. The older binding
+// must stop before the newer binding can start.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
 
-// blocked reports whether a binding that precedes pe has not stopped yet.
+// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
 		if !o.stopped && o.precedes(pe) {

@@ -132,7 +132,7 @@ func TestStoppedIsReportedOnlyWhenDurableAndKeptUntilUnassigned(t *testing.T) {
 		if s := b.mustStatus("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseRunning {
 			t.Errorf("stopped %v, phase %s", s.Stopped, s.Status.Phase)
 		}
-		for range 2 { // the stopped state survives an acknowledgement and a restart
+		for range 2 { // the pod stays stopped after an acknowledgement and an agent restart
 			b.r.Acked([]container.PodRef{{UID: "a", Epoch: 1}}, nil)
 			b.stop()
 			b.start()
@@ -219,7 +219,7 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		}
 		b.stop()
 		b.start()
-		b.settle(time.Minute) // without a coordinator
+		b.settle(time.Minute) // the runner has no coordinator during this time
 		if after := b.mustStatus("a", 1); !reflect.DeepEqual(before, after) {
 			t.Errorf("status\n%+v\nwas\n%+v", after, before)
 		}
@@ -433,13 +433,13 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // the start finishes during a listing
 		}
 		b.start()
-		b.settle(1900 * time.Millisecond) // a listing without the pod is in flight
+		b.settle(1900 * time.Millisecond) // a List call that does not include the pod is now in progress
 		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(10 * time.Second)
 		if s := b.mustStatus("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
-		b.fullSync(1) // remove the pod while a listing that contains it is in flight
+		b.fullSync(1) // remove the pod during a List call that still includes it
 		b.settle(10 * time.Second)
 		if n := b.calls("RemovePod"); n != 1 {
 			t.Errorf("removed %d times", n)
@@ -453,7 +453,7 @@ func TestUnknownPodIsReportedThenRemovedByFullSync(t *testing.T) {
 		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		b.stop()
-		for _, uid := range []string{"a.1", "b.2"} { // one file gone, one damaged
+		for _, uid := range []string{"a.1", "b.2"} { // delete the first state file and damage the second
 			path := filepath.Join(b.cfg.StateDir, uid+".json")
 			if _, err := os.Stat(path); err != nil {
 				t.Fatal(err)

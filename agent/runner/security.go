@@ -98,7 +98,7 @@ func (r *Runner) userNamespace(p *spec.Pod) bool {
 	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }
 
-// refuseUnmapped refuses ids that don't exist in the pod's user namespace.
+// refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
 func refuseUnmapped(cfg *container.ContainerConfig) error {
 	what, id := "user %d (runAsUser, or the image's)", cfg.UID
 	if id < container.MappedIDs {
@@ -116,7 +116,8 @@ type identity struct {
 	id    int64
 }
 
-// refuseOwners fails if the user or a group owns one of muster's directories or the admin credentials in it. ID 0 is checked elsewhere.
+// refuseOwners fails if the given user or any of the given groups owns one of muster's directories. It also fails if they own the
+// admin credentials in such a directory. ID 0 is checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {
@@ -180,8 +181,8 @@ func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 	return peak(s, limit)
 }
 
-// peak returns the largest sum over containers that run at the same time: sidecars plus regular containers, or sidecars plus one
-// init container.
+// peak returns the largest amount of a resource that the pod's containers need at the same time. The callback returns the amount
+// for one container. Sidecars run together with either the regular containers or a single init container.
 func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
 	var highest, sum int64
 	for i, c := range s.AllContainers() {

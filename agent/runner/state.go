@@ -47,14 +47,15 @@ func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write stores a record atomically. It syncs the file if losing it in a power failure could make the pod run again.
+// write stores a record atomically. For some records, a loss in a power failure could make the pod run a second time. write
+// flushes those records to disk with fsync.
 func (r *Runner) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
-	if len(data) > maxStateBytes { // probe output must not prevent saving the state
+	if len(data) > maxStateBytes { // drop the probe attempts, so that the rest can be saved
 		rec.Checkpoint.DropAttempts()
 		if data, err = json.Marshal(rec); err != nil {
 			return err
@@ -140,7 +141,8 @@ func (r *Runner) read(path string) (*record, error) {
 	return &rec, nil
 }
 
-// saveLocked writes the pod's record in the background. Calls during a write are merged into one more write.
+// saveLocked writes the pod's record in the background. If a write is already in progress, only one more write follows, no matter
+// how often saveLocked is called.
 func (r *Runner) saveLocked(pe *podEntry) {
 	if pe.pod == nil {
 		return
@@ -198,9 +200,9 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	}
 }
 
-// erase deletes the record of a stopped pod that never ran, and reports whether the file is gone. It is used if the disk is too
-// full to save the stop. The pod still cannot start: without a record the agent relies on the assignment, which keeps requesting
-// the stop.
+// erase deletes the state file of a pod that was stopped before it ever ran, and reports whether the file is gone. It is used if
+// the disk is too full to record that the pod has stopped. Deleting the file does not let the pod start. Without the file, the
+// agent follows the assignment, which still asks for the pod to stop.
 func (r *Runner) erase(ref container.PodRef) bool {
 	_ = atomicfile.Remove(r.statePath(ref)) // fails on a read-only disk even if the file does not exist
 	_, err := os.Lstat(r.statePath(ref))
@@ -245,10 +247,10 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	}
 }
 
-// unlinkLocked deletes the state file of a forgotten pod.
+// unlinkLocked deletes the state file of a pod whose entry has been removed from r.pods.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		return // the running write will delete the file, or a new entry now owns it
+		return // either saveLocked deletes the file after its write, or a new entry uses the file
 	}
 	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
 		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// queueStatusLocked queues the pod's status for Next.
+// queueStatusLocked adds the pod to the status queue, which [Runner.Next] reads.
 func (r *Runner) queueStatusLocked(pe *podEntry) {
 	if pe.pod == nil || pe.queued || r.pods[pe.ref] != pe {
 		return
@@ -29,8 +29,9 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of every local pod and empties the queue of Next. complete means that the runtime has been fully listed,
-// so no other pod runs on the node. All waits up to firstListWait for that.
+// All returns the status of every local pod, and empties the status queue that [Runner.Next] reads. The result complete is true
+// if the runtime has listed all its pods, which proves that no other pod runs on the node. The method waits up to firstListWait
+// for such a list.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -50,7 +51,8 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods returns the bindings on this node and whether they are live. Like All, it waits for the first complete listing.
+// LocalPods returns the bindings on this node and whether they are live. It first waits up to firstListWait for the runtime to
+// list all its pods.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()

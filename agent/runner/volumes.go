@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// volumes returns the volumes to create in the pod's sandbox. Secrets are stored in memory with full isolation, and on disk otherwise.
+// volumes returns the volumes to create in the pod's sandbox. If the node has full isolation, Secrets are stored in memory.
+// Otherwise they are stored on disk.
 func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	secretsInMemory := r.cfg.Isolation == container.IsolationFull
 	for _, v := range p.Spec.Volumes {
@@ -34,8 +35,8 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	return all
 }
 
-// mount resolves a volume mount. It checks or creates a hostPath according to its type. mapped means that the container runs in
-// the pod's user namespace.
+// mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
+// type. The argument mapped is true if the container runs in the pod's user namespace.
 func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
@@ -66,7 +67,8 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount,
 	return out, nil
 }
 
-// fileSystem is either the whole host (hostFiles) or an allowed directory (*os.Root), which symbolic links cannot escape.
+// fileSystem gives access either to all files of the host (hostFiles) or to one allowed directory (*os.Root). In the second case,
+// symbolic links cannot lead out of the directory.
 type fileSystem interface {
 	Stat(name string) (fs.FileInfo, error)
 	MkdirAll(name string, perm fs.FileMode) error
@@ -81,8 +83,8 @@ func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, er
 	return os.OpenFile(name, flag, perm)
 }
 
-// hostPath checks or creates a hostPath volume. within is the allowed directory that the mount must not escape, or "" if any path
-// is allowed.
+// hostPath checks or creates a hostPath volume. Its second result is the allowed directory that contains the path. The mount must
+// stay inside that directory. The result is "" if any path is allowed.
 func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
 		return "", "", errors.New("must be an absolute path without . and ..")
@@ -179,7 +181,8 @@ func resolve(path string) string {
 	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
 }
 
-// AllowedHostPaths returns the given directories, each both as written and with symbolic links resolved.
+// AllowedHostPaths returns the given directories. If the path of a directory contains symbolic links, the result also includes
+// the resolved path.
 func AllowedHostPaths(allow []string) (all []string) {
 	for _, dir := range allow {
 		all = append(all, filepath.Clean(dir))

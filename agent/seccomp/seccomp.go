@@ -16,11 +16,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// RuntimeDefault compiles Docker's default profile for this architecture and the capability bounding set caps. The result is an
-// array of struct sock_filter in native byte order, and is smaller than 8 KiB.
+// RuntimeDefault compiles Docker's default profile for this architecture. The argument caps is the container's capability
+// bounding set. The result is an array of struct sock_filter in native byte order, and is smaller than 8 KiB.
 //
 // Denied system calls and calls of other architectures fail with EPERM. Calls that are newer than the profile fail with ENOSYS,
-// so that programs fall back to older ones.
+// so that programs fall back to older calls.
 func RuntimeDefault(caps spec.CapabilitySet) ([]byte, error) {
 	p, err := profile.GetDefaultProfile(&specs.Spec{Process: &specs.Process{
 		Capabilities: &specs.LinuxCapabilities{Bounding: kernelNames(caps)},
@@ -154,7 +154,8 @@ func returnValue(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	return 0, fmt.Errorf("action %s is not known", a)
 }
 
-// returnIf emits instructions that return action if the loaded system call number satisfies the comparison with n.
+// returnIf emits instructions that compare the loaded system call number with n. If the comparison is true, the filter returns
+// the given action.
 func returnIf(cond bpf.JumpTest, n, action uint32) []bpf.Instruction {
 	return []bpf.Instruction{bpf.JumpIf{Cond: cond, Val: n, SkipFalse: 1}, bpf.RetConstant{Val: action}}
 }
@@ -176,8 +177,8 @@ func (r *rules) ranges() (program []bpf.Instruction) {
 	return program
 }
 
-// conditional emits the rules that check the arguments of one system call. If none matches, execution falls through with the
-// system call number loaded, and ends at the default action.
+// conditional emits the rules that check the arguments of one system call. If no rule matches, the filter loads the system call
+// number again and continues until it reaches the default action.
 func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// connectTimeout limits the TCP connect, after which the agent tries the next coordinator. The TLS handshake gets more time,
-	// because it is slow while a whole fleet reconnects. With a single coordinator it gets even more, since a retry would only
-	// add load.
+	// connectTimeout limits the time to open a TCP connection. After this time, the agent tries the next coordinator.
+	// handshakeTimeout is longer, because TLS handshakes are slow while all agents reconnect. singleHandshakeTimeout applies if
+	// there is only one coordinator. It is longer still, because a retry would only add load to that coordinator.
 	connectTimeout, handshakeTimeout, singleHandshakeTimeout = 2 * time.Second, 15 * time.Second, time.Minute
-	// window is the flow control window in bytes. It is fixed because gRPC's dynamic window sends a ping for each received
-	// message, which costs more than the renewal itself.
+	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
+	// for each received message. That ping would cost more than a lease renewal does.
 	window = 1 << 20
 )
 

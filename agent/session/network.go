@@ -14,7 +14,7 @@ import (
 
 // Network is the coordinator's view of the pod network.
 type Network struct {
-	// PodCIDR is the address range of this node's pods. It is invalid until the node is assigned one.
+	// PodCIDR is the address range of this node's pods. It is the zero Prefix until the coordinator assigns a range to the node.
 	PodCIDR netip.Prefix
 	// ClusterCIDR contains the pod CIDRs of all nodes.
 	ClusterCIDR netip.Prefix
@@ -25,7 +25,7 @@ type Network struct {
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
 const maxNetworkNodes = 1 << 16
 
-// networkParts assembles the Network from a full sync and later updates. Each of them may span several messages.
+// networkParts assembles the Network from a full sync and later updates. A full sync or an update may be split into several messages.
 type networkParts struct {
 	own, pool netip.Prefix
 	nodes     map[string]spec.NetworkNode

@@ -40,7 +40,7 @@ func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 		l.network(&agentv1.Network{
 			ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("b", "10.77.4.0/24")}, Removed: []string{"c", "x"},
 		})
-		// An update in several messages is delivered after the last one.
+		// If an update is split into several messages, it is delivered after the last message.
 		l.network(&agentv1.Network{
 			ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("d", "10.77.5.0/24")}, More: true,
 		})

@@ -90,8 +90,8 @@ func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
 	return out
 }
 
-// gather adds one message to a set of assignments that may span several. It also updates the probe handles, the numbers that
-// identify probes on the wire.
+// gather adds the assignments from one message to the given set. A set may be split into several messages. gather also updates
+// the probe handles, which are the numbers that identify probes on the wire.
 func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -127,13 +127,14 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 	return nil
 }
 
-// mergeServices adds one message to an update that may span several. It trusts the coordinator to limit the total size.
+// mergeServices adds the Services from one message to the update u. An update may be split into several messages. The agent
+// trusts the coordinator to limit the total size.
 func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 	if u.Services == nil {
 		u.Services = map[spec.ObjectName]*spec.ServiceRoute{}
 	}
 	u.Full = pb.GetFull()
-	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // an older coordinator sends none
+	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // an older coordinator does not send the CIDR
 	for _, s := range pb.GetServices() {
 		name, route := wire.NamedServiceFromProto(s)
 		u.Services[name] = route
@@ -143,7 +144,7 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 	}
 }
 
-// mergeConfigs adds one message to an update that may span several.
+// mergeConfigs adds the ConfigMaps and Secrets from one message to the update u. An update may be split into several messages.
 func mergeConfigs(u *runner.Configs, pb *agentv1.Configs) {
 	if u.Values == nil {
 		u.Values = map[spec.ConfigKey]map[string][]byte{}

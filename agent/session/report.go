@@ -64,7 +64,7 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 	return nil
 }
 
-// reportRestarts sends the restart state of every pod under a restart limiter, and then every change.
+// reportRestarts sends the restart state of every pod whose restarts are limited. After that, it sends each change.
 func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
 		reports, err := o.deps.Pods.NextRestarts(ctx, all)
@@ -130,7 +130,8 @@ func (o *connection) reportUsage(ctx context.Context) error {
 	}
 }
 
-// withHandles pairs each container's usage with its handle. It omits containers of pods that are not assigned.
+// withHandles pairs each container's usage with its handle, the number that identifies the container on the wire. It omits
+// containers of pods that are not assigned.
 func (o *connection) withHandles(containers []spec.ContainerUsage) []wire.HandleUsage {
 	o.mu.Lock()
 	defer o.mu.Unlock()

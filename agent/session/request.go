@@ -30,8 +30,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	}
 	w := &responseWriter{stream: stream, id: ask.GetId(), done: make(chan struct{})}
 	go func() {
-		// The coordinator closes the stream when the response is complete or the client has left. Watch for that, since a
-		// followed log may be idle for a long time.
+		// The coordinator closes the stream when the response is complete or the client has disconnected. Wait for that here. A
+		// failed send could reveal it too late, because a followed log may have no output for a long time.
 		defer close(w.done)
 		defer cancel()
 		_ = stream.RecvMsg(&agentv1.AnswerResponse{})
@@ -58,7 +58,7 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	w.end(err)
 }
 
-// probeFilter returns a function that matches the probes which a request selects.
+// probeFilter returns a function that reports whether the request q selects a given probe.
 func probeFilter(q interface {
 	GetUid() string
 	GetContainer() string

@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// maxQueuedAttempts limits the unsent attempts. Beyond it, the oldest are dropped and counted.
+	// maxQueuedAttempts limits the number of unsent probe attempts. If the queue is full, the oldest attempts are dropped and counted.
 	maxQueuedAttempts = 16384
-	// maxChanges limits the verdicts in one message. Each has up to 2 KiB of text, and a coordinator accepts 4 MiB.
+	// maxChanges limits the number of verdicts in one message. A verdict has up to 2 KiB of text, and a coordinator accepts
+	// messages of up to 4 MiB.
 	maxChanges = 1000
 )
 
@@ -83,8 +84,9 @@ func (r *Results) queued() int {
 	return len(r.attempts)
 }
 
-// batch drains the queued attempts, and optionally the verdicts, into a message. It returns nil if there is nothing to send. It
-// drops results of probes without a handle, since their pods are no longer assigned.
+// batch moves the queued probe attempts into a message. If the argument verdicts is true, it also moves the queued verdicts. It
+// returns nil if there is nothing to send. If a probe is missing from o.handles, its pod is no longer assigned, and its results
+// are dropped.
 func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()

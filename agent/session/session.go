@@ -51,15 +51,15 @@ const (
 	refusedRetry = 500 * time.Millisecond
 	// restartTime is how soon a stopping agent promises to be back. The coordinator leaves its pods in place for that long.
 	restartTime = 30 * time.Second
-	// maxRenewalResults limits the probe results that are attached to a renewal, which keeps it below 4 KiB. Larger batches use
-	// the main stream.
+	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
+	// 4 KiB. Larger batches are sent on the main stream.
 	maxRenewalResults = 128
-	// batchStatuses and batchEvents limit the items in one message. A status batch also ends at batchBytes, because a coordinator
-	// accepts at most 4 MiB.
+	// batchStatuses and batchEvents limit the number of items in one message. No more statuses are added once a message has
+	// reached batchBytes, because a coordinator accepts at most 4 MiB.
 	batchStatuses, batchEvents, batchBytes = 200, 200, 1 << 20
 )
 
-// Lease is the part of lease.Lease that a session uses. See there for the methods.
+// Lease is the part of lease.Lease that a session uses. The methods are documented on that type.
 type Lease interface {
 	Hello() (session int64, err error)
 	Sent(session int64, n uint64)
@@ -67,7 +67,7 @@ type Lease interface {
 	Longest() time.Duration
 }
 
-// Pods is the part of runner.Runner that a session uses. See there for the methods.
+// Pods is the part of runner.Runner that a session uses. The methods are documented on that type.
 type Pods interface {
 	Assign(a runner.Assignments)
 	All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool)
@@ -85,7 +85,7 @@ type Pods interface {
 	Dial(ctx context.Context, uid string, port int) (container.Conn, error)
 }
 
-// Probes is the part of prober.Prober and history.History that a session uses. See there for the methods.
+// Probes is the part of prober.Prober and history.History that a session uses. The methods are documented on those types.
 type Probes interface {
 	States() []spec.ProbeState
 	Last(id spec.ProbeID, n int) []spec.Attempt
@@ -126,7 +126,7 @@ type Config struct {
 	Network func(Network)
 }
 
-// Deps are the parts of the agent that a session connects to the coordinator.
+// Deps are the components of the agent that exchange data with the coordinator through a session.
 type Deps struct {
 	Lease   Lease
 	Pods    Pods
@@ -135,13 +135,14 @@ type Deps struct {
 	Events  Events
 	// Usage is optional. Without it, no resource usage is reported.
 	Usage Usage
-	// Images is nil on a node that runs no images. Otherwise Standby receives the list of images to pre-pull, and must not block.
+	// Images is nil on a node that does not run images. If Images is set, the function Standby is called with the list of images
+	// to pull in advance. Standby must not block.
 	Images  container.Images
 	Standby func([]prepull.Image)
 	Log     *slog.Logger
 }
 
-// Session is the agent's side of a series of sessions, of which at most one is open at a time.
+// Session keeps the agent connected to a coordinator. It opens a new session whenever the previous session ends.
 type Session struct {
 	cfg  Config
 	deps Deps
@@ -269,7 +270,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
-		// List the local pods only after Welcome. An earlier list could be from before this coordinator started.
+		// List the local pods only after the Welcome message has arrived. This guarantees that the list was made after this
+		// coordinator started.
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
 			return false, recvError(stream, err)
@@ -311,8 +313,8 @@ type connection struct {
 
 	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
 
-	// assigned is notified when assignments arrive. It triggers an immediate renewal, because new fenced pods need one before
-	// they can start.
+	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because a new fenced pod can start
+	// only after a renewal.
 	assigned chan struct{}
 
 	mu      sync.Mutex
@@ -326,7 +328,7 @@ func (o *connection) send(m *agentv1.ConnectRequest) error {
 	return o.stream.Send(m)
 }
 
-// push sends a message. If the stream is broken, it waits until receive has read the real error and ended the session.
+// push sends a message. If the stream is broken, push waits until the receiving goroutine has read the real error and ended the session.
 func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error {
 	if o.send(m) == nil {
 		return nil
@@ -358,7 +360,8 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 			return gctx.Err()
 		}
 		g.Go(func() error { return o.report(gctx) })
-		// Handle requests for a new session only after the full sync, which already restarts the pods whose lease expired earlier.
+		// The runner requests a new session to restart pods whose lease has expired. Handle such requests only after the full
+		// sync. The full sync restarts these pods too, so earlier requests are obsolete.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()

@@ -91,7 +91,8 @@ type world struct {
 	attempts chan spec.ProbeAttempt
 	// unfollowed is closed when Follow returns.
 	unfollowed chan struct{}
-	// permits records the received restart permits. NextRestarts returns allReports first, and then the values from restarts.
+	// permits records the restart permits that were received. NextRestarts first returns allReports, and then reads from the
+	// channel restarts.
 	permits    [][]spec.RestartPermit
 	allReports []spec.RestartReport
 	restarts   chan []spec.RestartReport
@@ -425,7 +426,7 @@ func (w *world) Interact(stream agentv1.AgentService_InteractServer) error {
 	}
 }
 
-// link checks that n sessions were opened and returns the last.
+// link checks that exactly n sessions were opened, and returns the last session.
 func (w *world) link(n int) *link {
 	w.t.Helper()
 	synctest.Wait()
@@ -843,7 +844,7 @@ func TestVerdictsAreSentImmediatelyAndInEachSession(t *testing.T) {
 func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	p := pod("a")
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
-	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // before the session
+	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // queued before the session
 	o.deps.Results.resync(func() []spec.ProbeState {
 		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // a concurrent attempt changes the verdict
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// syscallList is a list of system calls that is prepared before a fork and executed in the child. Joining a user namespace and
-// dropping the privileges of a whole process require a single thread, which a Go program has only after a fork. syscall.ForkExec
-// has no hook for such calls.
+// syscallList is a list of system calls that is prepared before a fork and executed in the child. Some calls work only in a
+// process with a single thread, such as those that join a user namespace or drop the privileges of the whole process. A Go
+// program has a single thread only after a fork, and syscall.ForkExec has no hook for making calls at that point.
 type syscallList struct {
 	calls []plannedSyscall
 	// memory keeps pointer arguments alive on the heap, where the garbage collector does not move them.
@@ -22,7 +22,8 @@ type plannedSyscall struct {
 	op   string
 	trap uintptr
 	args [5]uintptr
-	// tolerate is an errno that counts as success. If condition is set, a failure skips the next call instead of aborting.
+	// tolerate is an errno that counts as success. If the field condition is true and this call fails, the child skips the next
+	// call and continues.
 	tolerate  syscall.Errno
 	condition bool
 }
@@ -71,8 +72,8 @@ func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
 }
 
-// resetSignals restores the default action of all signals: Go's handlers can't run after a fork, and a container must not inherit
-// an ignored signal.
+// resetSignals adds the calls that restore the default action of all signals. This is needed because Go's signal handlers can't
+// run after a fork. Also, a container must not start with any signal ignored.
 func (c *syscallList) resetSignals() {
 	defaultAction := unsafe.Pointer(new([4]uint64)) // a struct sigaction
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {
@@ -82,7 +83,7 @@ func (c *syscallList) resetSignals() {
 	}
 }
 
-// closeOthers closes all file descriptors except the standard streams and those in keep.
+// closeOthers adds the calls that close all file descriptors, except for the standard streams and the given descriptors.
 func (c *syscallList) closeOthers(keep ...int) {
 	slices.Sort(keep)
 	next := unix.Stderr + 1

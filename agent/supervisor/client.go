@@ -24,8 +24,8 @@ type Client struct {
 // ErrVersion means that the supervisor is too old or too new for this build.
 var ErrVersion = errors.New("supervisor's protocol version is not supported by this agent")
 
-// Dial connects to the Unix socket name in dir. It addresses the socket through /proc/self/fd, because the full path may exceed
-// the 107 bytes that fit in sun_path.
+// Dial connects to the Unix socket with the given name in the directory dir. It addresses the socket through /proc/self/fd,
+// because the full path may exceed the 107 bytes that fit in sun_path.
 func Dial(ctx context.Context, dir, name string) (*net.UnixConn, error) {
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -63,7 +63,8 @@ func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req 
 	return readResponse(ctx, conn, in)
 }
 
-// readResponse reads one response, and returns an error response as an *Error. If ctx is cancelled, the connection becomes unusable.
+// readResponse reads one response. If the response reports a failure, it returns an *Error. If ctx is cancelled, the connection
+// becomes unusable.
 func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -106,8 +107,8 @@ func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, e
 	return rec, err
 }
 
-// Stop sends the stop signal, kills the instance after grace, and waits until all its processes have exited. If ctx is cancelled,
-// the supervisor still completes the stop.
+// Stop sends the stop signal to an instance, and kills the instance if it still runs after the grace period. It waits until all
+// processes of the instance have exited. If ctx is cancelled, the supervisor still completes the stop.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
 	_, err := c.call(ctx, reqStop, marshal(&instanceRequest{name, instance, grace}))
 	return err
@@ -119,8 +120,9 @@ func (c *Client) Remove(ctx context.Context) error {
 	return err
 }
 
-// Watch calls changed with the current state and again after every change, until ctx is done or the connection closes. Older
-// supervisors send an empty state whose Changes is 0. The caller must then call State.
+// Watch passes the pod's current state to the callback, and calls it again after every change. It returns when ctx is done or the
+// connection closes. Older supervisors send an empty state in which the field Changes is 0. In that case, the caller must get the
+// state from [Client.State].
 func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {
@@ -167,7 +169,7 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 	return &ExecConn{conn, bufio.NewReaderSize(conn, 1024)}, nil
 }
 
-// Exec runs a command and waits for it to exit. After any error other than an *Error, the caller must close the connection.
+// Exec runs a command and waits for it to exit. If it returns an error that is not of type *Error, the caller must close the connection.
 func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error) {
 	f, err := roundTrip(ctx, e.conn, e.in, reqExec, marshal(&req))
 	if err != nil {

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The packet types of the control socket, which connects the supervisor with a container's setup, init and exec server. The type
-// is the packet's first byte. The init and the exec server run inside the container, so their packets are untrusted.
+// These are the packet types of the control socket. The socket connects the supervisor with three processes of a container: the
+// setup process, the init and the exec server. The type is the packet's first byte. The init and the exec server run inside the
+// container, so their packets are untrusted.
 const (
 	ctlForked  = 'F' // from the init: the parent death signal is set
 	ctlGo      = 'G' // to the init: start the command
@@ -89,7 +90,8 @@ func sendControl(kind byte, text string) {
 type controlPacket struct {
 	kind byte
 	body []byte
-	// sender is the sender's PID if the socket has SO_PASSCRED. Otherwise fd is the received file descriptor, or -1 if there is none.
+	// If the socket has the option SO_PASSCRED, the field sender is the PID of the sending process. On other sockets, fd is the
+	// file descriptor that came with the packet, or -1.
 	fd, sender int
 }
 
@@ -100,7 +102,8 @@ func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) 
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {
-		// ECONNRESET means that the peer exited with unread packets. The packets that it sent can still be read.
+		// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the peer's own packets can
+		// still be read.
 		for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
 			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
 		}

@@ -35,7 +35,8 @@ type execServer struct {
 	execSeq int
 }
 
-// runExecServer serves the connections that the supervisor passes to it. When the supervisor exits, it kills the container.
+// runExecServer serves the connections that it receives from the supervisor. When the supervisor exits, the exec server kills the
+// container.
 func runExecServer() int {
 	p := &execServer{}
 	unix.SetNonblock(initCtlFD, true)
@@ -53,8 +54,8 @@ func runExecServer() int {
 			go p.serve(packet.fd)
 		}
 	}
-	// Without a PID namespace the kernel does not kill the container, so do it here. The init is killed last, so that orphans
-	// remain its descendants and can be found.
+	// Without a PID namespace, the kernel does not kill the container's processes, so kill them here. Kill the init last. While
+	// the init exists, it adopts orphaned processes, so they can be found among its descendants.
 	init := os.Getppid()
 	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // the group differs if the init has exited
 		unix.Kill(init, unix.SIGSTOP)
@@ -260,7 +261,8 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		if n > 0 && wait[0].Revents != 0 && wait[1].Revents == 0 {
 			break
 		}
-		// Report a timeout only if the poll started after the deadline. If this process was stalled, the command may have exited in time.
+		// Report a timeout only if the poll started after the deadline. An earlier poll proves nothing: the exec server may have
+		// stalled after that poll, while the command exited in time.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
 			go syscall.Wait4(run.pid, nil, 0, nil) // can block if the command is in uninterruptible I/O
@@ -288,8 +290,9 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 	return ExecReply{ExitCode: s.code, Duration: time.Since(run.start), CPU: s.cpu}, nil
 }
 
-// killExec kills a command, its descendants, its session, and all processes that have its marker in their environment. A daemon
-// that also replaced its environment escapes, and runs until the container exits.
+// killExec kills a command, its descendants, and the processes in its Unix session. It also kills all processes that have the
+// given marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a daemon
+// runs until the container exits.
 func (p *execServer) killExec(pid int, marker string) {
 	unix.Kill(-pid, unix.SIGKILL)
 	killUntilNone(killTimeout, func() iter.Seq[int] {
@@ -334,7 +337,7 @@ func mergeEnv(base, extra []string) []string {
 	return out
 }
 
-// capture is a pipe that saves the first limit bytes of a command's output and discards the rest.
+// capture is a pipe that saves the beginning of a command's output and discards the rest. The field limit is the number of bytes to save.
 type capture struct {
 	r, w  int
 	limit int
@@ -363,7 +366,7 @@ func (c *capture) close() {
 	unix.Close(c.r)
 }
 
-// drain reads up to one pipe buffer without blocking, and returns the number of bytes read.
+// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns the number of bytes read.
 func (c *capture) drain() int {
 	var buf [4096]byte
 	total := 0

@@ -18,8 +18,9 @@ import (
 // guardTimeout limits the wait for the guard to send the fence page.
 const guardTimeout = 5 * time.Second
 
-// podFence stops a pod at its lease deadline by performing the steps of fence.Supervisor. The kill timer is armed whenever a
-// process of the pod is running, and never for a later time than the fence page allowed.
+// podFence stops a pod at its lease deadline. It performs the steps that the state machine fence.Supervisor returns. The kill
+// timer is armed whenever a process of the pod is running. The timer is never set later than the deadline that was read from the
+// fence page.
 type podFence struct {
 	pod   *pod
 	page  *MappedPage
@@ -29,7 +30,8 @@ type podFence struct {
 	steps *fence.Supervisor
 }
 
-// startFence maps the fence page and arms the kill timer. It fails with CodeFenced if less than fence.MinTimeToStart remains.
+// startFence maps the fence page into memory and arms the kill timer. It fails with CodeFenced if the lease ends in less than
+// fence.MinTimeToStart.
 func startFence(p *pod) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -58,7 +60,8 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.pod.rec.FenceSlot, f.pod.rec.Epoch)
 }
 
-// advance performs steps until the next one is Wait or Term. It rereads the page before every step.
+// advance performs the state machine's steps until it reaches a Wait or Term step, which it returns. It reads the deadline from
+// the fence page again before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -78,7 +81,7 @@ func (f *podFence) advance() (fence.Step, error) {
 	}
 }
 
-// mayStart fails with CodeFenced if less than fence.MinTimeToStart remains.
+// mayStart fails with CodeFenced if the lease ends in less than fence.MinTimeToStart.
 func (f *podFence) mayStart() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -109,5 +112,5 @@ func (f *podFence) run() {
 	for _, in := range all {
 		in.term()
 	}
-	atomicfile.Write(FencedFile, nil, 0o600) // best effort, since the agent can also read this from the page
+	atomicfile.Write(FencedFile, nil, 0o600) // may fail, since the fence page also shows the agent that the lease expired
 }

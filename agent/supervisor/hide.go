@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountInfo is one line of /proc/self/mountinfo. root is the directory within the file system that is mounted at point.
+// mountInfo is one line of /proc/self/mountinfo. The field point is the mount point. The field root is the directory of the file
+// system that is mounted there.
 type mountInfo struct {
 	id          uint64
 	device      string
@@ -39,7 +40,8 @@ func mountTable() ([]mountInfo, error) {
 	return all, nil
 }
 
-// location identifies a file by its path in this mount namespace, and by its device and its path within that file system (root).
+// location identifies a file in two ways. The field path is its path in this mount namespace. The fields device and root are its
+// file system and its path within that file system.
 type location struct {
 	device, root string
 	path         string
@@ -69,13 +71,14 @@ func within(path, dir string) bool {
 // hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data marks the entries of dirs that are data directories. Bind mounts of their contents are hidden too, except for the
-	// pod's own directory.
+	// data is true for the path of each hidden directory that is a muster data directory. If a part of a data directory is
+	// bind-mounted elsewhere, that mount is hidden too. The pod's own directory is an exception.
 	data map[string]bool
 	pod  location
 }
 
-// newHider locates dirs. It must be called before any mount covers them. Directories that are missing or inaccessible are skipped.
+// newHider returns a hider for the given directories. It must be called before anything is mounted over them. Directories that
+// are missing or inaccessible are skipped.
 func newHider(dirs []string, podDir string) (*hider, error) {
 	h := &hider{data: map[string]bool{}}
 	if len(dirs) == 0 {
@@ -117,8 +120,9 @@ func (h *hider) outermost(pods string) string {
 	return pods
 }
 
-// hideInVolumes masks the hidden directories inside volumes from the host. To do so it temporarily mounts the volumes below
-// scratch. Their final mount points cannot be trusted, because the image and the pod's other containers control those paths.
+// hideInVolumes masks the hidden directories inside volumes that come from the host. To do so, it temporarily mounts the volumes
+// below the directory scratch. It cannot trust the final mount points, because the image and the pod's other containers control
+// those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -149,7 +153,7 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide masks every path at or below top through which a hidden directory is visible.
+// hide masks every path through which a hidden directory is visible. It only considers mounts at or below the directory top.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil

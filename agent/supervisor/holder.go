@@ -24,8 +24,9 @@ type holder struct {
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// fork calls start so that the new process is created in the pod's PID namespace. It must run on the main thread. It switches
-// back afterwards, because a thread cannot create threads while its children go to another PID namespace.
+// fork calls the function start, which creates a process, and makes that process a member of the pod's PID namespace. It must run
+// on the main thread. Afterwards it switches the thread back to the supervisor's PID namespace, because otherwise the kernel
+// would not let the thread create new threads.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -37,7 +38,7 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		unix.Kill(os.Getpid(), unix.SIGKILL) // the Go runtime could no longer create threads
+		unix.Kill(os.Getpid(), unix.SIGKILL) // without the switch back, the Go runtime cannot create threads
 	}
 	return pid, err
 }
@@ -61,9 +62,9 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
-// startHolder starts a process that keeps new namespaces alive, and that dies with the calling thread. With sys.Ptrace the
-// process stops before its first instruction, which saves the time and memory of a Go runtime. Without it, or if tracing is
-// forbidden, the process runs until the returned descriptor is closed.
+// startHolder starts a process whose purpose is to keep new namespaces alive. The process dies with the calling thread. If
+// sys.Ptrace is true, the process stops before its first instruction, which saves the startup time and memory of a Go runtime. If
+// sys.Ptrace is false or tracing is forbidden, the process runs until the returned descriptor is closed.
 func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {

@@ -65,8 +65,8 @@ func imageMounts(c *initConfig) error {
 }
 
 // reopenStdin reopens stdin from the container's /dev/null. Otherwise the container's root user could change the owner and mode
-// of the host's /dev/null through /dev/stdin. It fails if a volume has replaced the device, which is also used to mask files in
-// /proc.
+// of the host's /dev/null through /dev/stdin. reopenStdin fails if a volume has replaced /dev/null. This check also protects
+// /proc, where /dev/null is used to mask files.
 func reopenStdin() error {
 	var st unix.Stat_t
 	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
@@ -97,8 +97,8 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount creates a writable layer in the instance directory dir, mounts the overlay on dir, and changes the working directory to
-// it. users is the descriptor of the user namespace for Image.Users.
+// mount creates a writable layer in dir, which is the directory of the container instance. It then mounts the overlay on dir and
+// makes dir the working directory. The argument users is the file descriptor of the user namespace for Image.Users.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -112,7 +112,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 			return err
 		}
 	}
-	// Relative names keep the options short, and free of any comma or colon in the data directory's path.
+	// Use relative paths for the layers, to keep the mount options short. This also avoids the data directory's path, in which a
+	// comma or colon would break the options.
 	if err := os.Chdir(i.LayerDir); err != nil {
 		return err
 	}
@@ -221,7 +222,8 @@ func (c *initConfig) mountSys() error {
 	return nil
 }
 
-// protectProc masks the entries of /proc that leak host information, and mounts those that configure the host read-only.
+// protectProc adds the calls that protect /proc. Entries that leak information about the host are masked. Entries that configure
+// the host become read-only.
 func (c *syscallList) protectProc() {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
@@ -285,7 +287,8 @@ func mkdirSticky(dir string) error {
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// makePath creates a missing directory or empty file with its parents. For a dangling link it creates the target, as containerd does.
+// makePath creates a directory or an empty file at path if nothing exists there. It also creates missing parent directories. If
+// path is a dangling symbolic link, it creates the link's target, as containerd does.
 func makePath(path string, isDir bool, links int) error {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		return err

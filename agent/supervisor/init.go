@@ -23,11 +23,13 @@ import (
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// confine lists the system calls that the init makes before it forks. command lists those that its child makes.
+	// confine lists the system calls that the init makes before it forks. The field command lists the calls that the init's child makes.
 	confine, command syscallList
-	// commandIsInit swaps the roles after the fork. PID 1 executes the command, and its child only starts the exec server.
+	// commandIsInit swaps the roles of the init and its child after the fork. If it is true, PID 1 executes the command, and the
+	// child only starts the exec server.
 	commandIsInit bool
-	// report is the pipe on which a failure is sent to the setup. It closes without data when the command has been executed.
+	// report is the pipe that carries a failure to the setup process. If the command starts successfully, the pipe closes without
+	// any data.
 	report  [2]int
 	failure childFailure
 }
@@ -55,8 +57,8 @@ type exitPacket struct {
 	status uint32
 }
 
-// newInitState allocates the init's state. maps is the content of /proc/self/maps. It must have been read earlier, so that the
-// new mapping is not counted as garbage.
+// newInitState allocates the init's state in a new memory mapping. The argument maps is the content of /proc/self/maps. It must
+// have been read before this call. Otherwise it would list the new mapping, and the init would discard its own state.
 func newInitState(server *program, maps string) (*initState, error) {
 	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
@@ -84,15 +86,16 @@ func newInitState(server *program, maps string) (*initState, error) {
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
 	ranges := anonymousRanges(maps)
-	if !isDynamic(maps) { // glibc keeps thread data in these mappings, and the kernel writes to it
+	if !isDynamic(maps) { // with glibc, these mappings contain thread data that the kernel writes to
 		ranges = excludeFromFork(ranges, address(server))
 	}
 	copy(s.garbage[:], ranges)
 	return s, nil
 }
 
-// excludeFromFork keeps the init from inheriting the ranges far above the Go heap, and returns the others. The excluded ranges are
-// the allocator's metadata, whose sparse page tables are slow to copy. heap is any address in the heap.
+// excludeFromFork prevents the init from inheriting the address ranges that lie far above the Go heap. It returns the remaining
+// ranges. The excluded ranges contain the allocator's metadata, and their sparse page tables are slow to copy. The argument heap
+// is any address in the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
@@ -208,7 +211,8 @@ func (s *initState) discardGarbage() {
 	}
 }
 
-// handleEvent waits for a signal or, while there is no exec server, for the control socket.
+// handleEvent waits for a signal and handles it. If no exec server is running, it also watches the control socket, and starts the
+// exec server when a packet arrives.
 //
 //go:nosplit
 //go:norace
@@ -263,7 +267,8 @@ func (s *initState) startServer() {
 	}
 }
 
-// serverFailed sleeps before the next attempt, to avoid a busy loop in a container that has reached its memory or PID limit.
+// serverFailed records that the exec server is not running, and sleeps briefly before it can be started again. The pause avoids a
+// busy loop in a container that has reached its memory or PID limit.
 //
 //go:nosplit
 //go:norace

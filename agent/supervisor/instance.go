@@ -33,19 +33,21 @@ type instance struct {
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// unreaped counts the setup and init processes until they are reaped. streams counts the goroutines that read the pipes.
+	// unreaped counts the setup and init processes that have not been reaped yet. The field streams counts the goroutines that
+	// read the output pipes.
 	unreaped, streams sync.WaitGroup
 	pipes             [2]*os.File
 	stopSignal        syscall.Signal
 
 	// The remaining fields are guarded by pod.mu.
 	//
-	// starting is set until the command runs. During that time State reports the previous instance, if any.
+	// The field starting is true until the command runs. During that time, the pod's state shows the container's previous
+	// instance, if there is one.
 	starting       bool
 	previous       *instance
-	setup          int // PID of the setup, which is also the init's session and process group
-	pid            int // PID of the init; 0 before ctlForked and after it is reaped
-	main           int // PID of the command; may have been reused
+	setup          int // PID of the setup process; also the init's session ID and process group ID
+	pid            int // PID of the init; 0 until ctlForked arrives, and after the init is reaped
+	main           int // PID of the command; after its exit, another process may have this PID
 	killed         bool
 	status         exitStatus
 	statusReported bool // the init has reported the command's exit status
@@ -144,7 +146,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	forked := make(chan error)
 	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
 	err = <-forked
-	closeOpened() // so that the pipes and the control socket reach EOF when the container exits
+	closeOpened() // otherwise the pipes and the control socket would not reach EOF when the container exits
 	if err != nil {
 		in.closePipes()
 		in.ctl.Close()
@@ -176,8 +178,9 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Go's sysmon thread wakes every 20 µs while the process is busy. A large timer slack halves the CPU time that the exec
-	// server needs per exec. The container's own commands get p.slack instead.
+	// Set a large timer slack, which lets the kernel delay wakeups. Go's sysmon thread otherwise wakes every 20 µs while the
+	// process is busy. The slack halves the CPU time that the exec server needs per exec. The container's own commands use
+	// p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
@@ -273,7 +276,7 @@ func (in *instance) watch() {
 	}()
 	select {
 	case <-drained:
-	case <-time.After(drainTimeout): // an escaped process keeps the pipes open
+	case <-time.After(drainTimeout): // a process has outlived the container and keeps the pipes open
 		for _, f := range in.pipes {
 			f.SetReadDeadline(time.Now())
 		}
@@ -294,7 +297,7 @@ func (in *instance) watch() {
 	default:
 		r.Reason = ReasonError
 	}
-	in.stored = in.starting // a failed start leaves no record
+	in.stored = in.starting // if the start failed, do not write a record
 	in.storeLocked()
 	p.changedLocked()
 	close(in.done)
@@ -348,8 +351,8 @@ func (in *instance) term() {
 	}
 }
 
-// termLocked signals the main process directly. The init may lack permission to forward the signal if the entrypoint has switched
-// to another user.
+// termLocked sends the stop signal directly to the container's main process. It bypasses the init, which may lack permission to
+// forward the signal if the entrypoint has switched to another user.
 func (in *instance) termLocked() {
 	if in.pid == 0 {
 		return
@@ -364,7 +367,8 @@ func (in *instance) termLocked() {
 	unix.Kill(in.pid, in.stopSignal) // the command is PID 1 or has exited
 }
 
-// kill kills the init. The other processes die with its PID namespace, or are killed as orphans by reap.
+// kill kills the container's init. If the container has its own PID namespace, the kernel then kills its other processes.
+// Otherwise pod.reap kills them.
 func (in *instance) kill() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()

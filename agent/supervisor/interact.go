@@ -73,8 +73,9 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 	return [numStreams]int(got), nil
 }
 
-// Interact runs a command with files as its standard streams and waits for it to exit. It calls started after sending the
-// descriptors. The caller must close files and the connection, which cannot be reused.
+// Interact runs a command and waits for it to exit. The given files become the command's standard streams. The callback started
+// is called after their descriptors have been sent. The caller must close the files. It must also close the connection, which
+// cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, marshal(&req)); err != nil {
 		var refused *Error

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// MaxLogLine is the maximum text of one log entry in bytes. Longer lines are split into partial entries with the tag P.
+	// MaxLogLine is the maximum length in bytes of the text of one log entry. Longer lines are split into partial entries, which
+	// have the tag P.
 	MaxLogLine = 16 << 10
 	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an instance's logs use about twice
 	// this size at most.
@@ -28,7 +29,7 @@ type logFile struct {
 	f       *os.File
 	size    int64
 	dropped int64
-	// unreported counts the dropped lines that the log does not mention yet.
+	// unreported counts the lines that were dropped since the last notice about dropped lines was written to the log.
 	unreported int64
 	buf        []byte
 }
@@ -41,7 +42,7 @@ type logStream struct {
 	part []byte
 }
 
-// maxFinalReads is enough reads to empty a pipe of the default size, 64 KiB.
+// maxFinalReads limits the number of reads after a pipe's deadline has passed. It is enough to empty a pipe of the default size, 64 KiB.
 const maxFinalReads = 3
 
 // consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,
@@ -217,7 +218,8 @@ type LogEntry struct {
 	Text []byte
 }
 
-// ParseLogEntry parses an entry with an optional trailing newline, and reports whether it is valid. The returned Text aliases b.
+// ParseLogEntry parses a log entry, which may end with a newline, and reports whether the entry is valid. The returned Text
+// shares its memory with b.
 func ParseLogEntry(b []byte) (LogEntry, bool) {
 	b = bytes.TrimSuffix(b, []byte{'\n'})
 	when, rest, ok1 := bytes.Cut(b, []byte{' '})

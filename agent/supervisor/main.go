@@ -9,8 +9,8 @@ import (
 // Subcommand is the muster subcommand that acts as the supervisor binary.
 const Subcommand = "pod-supervisor"
 
-// A supervisor's main goroutine must stay on the main thread, which requires locking it during initialization. Other muster
-// commands do not need this.
+// A supervisor's main goroutine must stay on the main thread. Go guarantees this only if the thread is locked in an init
+// function. Other muster commands do not need the lock.
 func init() {
 	if len(os.Args) > 1 && os.Args[1] == Subcommand {
 		runtime.LockOSThread()

@@ -14,12 +14,12 @@ import (
 // privateTmp is the mount point of a container instance's private temporary directory.
 const privateTmp = "/tmp"
 
-// maxShadowEntries limits the size of a directory that is shadowed with a tmpfs to create a missing mount point.
+// maxShadowEntries is the largest number of entries in a directory that shadowDir can replace with a writable copy.
 const maxShadowEntries = 4096
 
 // hostMounts sets up the mounts of a container without an image: the host's files, a private /tmp, the pod's directory and the
-// volumes. Missing mount points inside a volume are created in that volume. All others are created in a tmpfs (see shadowDir), so
-// the host is not modified.
+// volumes. If a missing mount point lies inside a volume, it is created in that volume. Other missing mount points are created in
+// a tmpfs (see shadowDir), so that the host is not modified.
 func hostMounts(c *initConfig) error {
 	podDir := filepath.Dir(c.workDir)
 	hidden, err := newHider(c.Hidden, podDir)
@@ -51,12 +51,12 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // prefer /tmp, because mounting it may hide the pods directory
+		scratch = privateTmp // the pods directory may be below /tmp, where the next mount hides it
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	if err := hidden.hide("/"); err != nil { // must happen before ensureMountPoint can copy a hidden directory
+	if err := hidden.hide("/"); err != nil { // do this first, or ensureMountPoint could copy a hidden directory
 		return err
 	}
 	for _, m := range mounts {
@@ -87,8 +87,8 @@ type openMount struct {
 	resolved, parentResolved string
 }
 
-// openMounts opens the sources of all mounts before other mounts can cover them. The first result is the pod's work directory, to
-// be mounted at podTarget.
+// openMounts opens the sources of all mounts, before other mounts can hide them. The first element of the result is the pod's
+// work directory, which will be mounted at podTarget.
 func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMount, err error) {
 	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
 		open, err := c.openMount(m)
@@ -191,9 +191,9 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
-// resolveTarget resolves the symlinks in a mount target. It ignores symlinks below another mount's target, because that mount
-// will cover them. The path must be clean. Results for the path and its parents are added to cache, which must already contain
-// "/".
+// resolveTarget resolves the symlinks in a mount target. It ignores symlinks below the target of another mount, because that
+// mount will hide them. The path must be clean, as by filepath.Clean. The results for the path and its parents are added to the
+// map cache, which must already contain "/".
 func resolveTarget(path string, all []Mount, cache map[string]string) string {
 	if resolved, ok := cache[path]; ok {
 		return resolved
@@ -255,8 +255,8 @@ func attachTree(tree int, at string) error {
 	return os.NewSyscallError("move_mount", err)
 }
 
-// makeNestedMountPoint creates the mount point of m inside the earlier mount that contains it, if any. It writes to the pod's
-// own volumes even if they are mounted read-only, but not to a read-only hostPath or cgroup.
+// makeNestedMountPoint creates the mount point of m if it lies inside one of the earlier mounts. It may write to a volume that
+// belongs to the pod, even if that volume is mounted read-only. It does not write to a read-only hostPath or cgroup.
 func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	i := len(earlier) - 1
 	for i >= 0 && !below(m.parentResolved, earlier[i].resolved) {
@@ -276,7 +276,7 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 			err = unix.Mknodat(fd, file, unix.S_IFREG|0o644, 0)
 		}
 	}
-	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink leaves the volume
+	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink points outside
 		if errors.Is(err, left) {
 			return nil
 		}
@@ -284,7 +284,7 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	return err
 }
 
-// beneath makes openat2 fail if a path escapes from the starting directory.
+// beneath contains the options that make openat2 fail if a path leads out of the starting directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
 // openSubPath opens path below dir, and fails if a symlink escapes from dir. Missing directories are created with the mode of dir.
@@ -318,8 +318,8 @@ func openSubPath(dir int, path string) (int, error) {
 	return at, nil
 }
 
-// makeDir creates and opens a directory. Another container could replace it with a symlink between the two steps, so the mode is
-// set through a descriptor that was opened without following symlinks.
+// makeDir creates a directory and then opens it. Between the two steps, another container could replace the directory with a
+// symlink. makeDir therefore does not follow symlinks, and sets the mode through the open descriptor.
 func makeDir(at int, name string, mode uint32) (int, error) {
 	if err := unix.Mkdirat(at, name, 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
 		return -1, err
@@ -370,7 +370,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 		if _, isCopy := shadows[st.Dev]; !isCopy {
 			return errors.New("a link in " + parent + " leads to a directory of the host")
 		}
-		// Remove a dangling symlink from the shadow copy. For example, /etc/resolv.conf may point into /run, which a volume has covered.
+		// If the missing entry is a dangling symlink, remove it from the tmpfs copy of the directory. For example,
+		// /etc/resolv.conf may point to a file in /run that a volume now hides.
 		missing, _, _ := strings.Cut(rest, "/")
 		unix.Unlinkat(dir, missing, 0)
 	}
@@ -401,15 +402,16 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 	return os.NewSyscallError("create "+path, err)
 }
 
-// hostDevices is the mount point of the host's /dev inside a shadowed /dev. Every container shadows /dev to add
-// /dev/termination-log, and one symlink per device is much cheaper than one mount per device.
+// hostDevices is the directory in which shadowDir mounts the host's /dev when it makes a writable copy of /dev. The copy can then
+// use one symlink per device, which is much cheaper than one mount per device. The cost matters because every container needs
+// such a copy to add /dev/termination-log.
 const hostDevices = ".host"
 
-// shadowDir covers dir with a tmpfs that has bind mounts of all its entries, so that entries can be added without modifying the
-// host. The tmpfs is assembled at scratch and then moved.
+// shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a
+// bind mount for each entry of dir. It is assembled in the directory scratch and then moved into place.
 func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	if _, done := shadows[st.Dev]; done {
-		return nil // dir is already on a shadow tmpfs
+		return nil // dir is already part of such a copy
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
@@ -485,12 +487,13 @@ func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	return pivotRoot()
 }
 
-// shadow is a directory that shadowDir has covered. If the original was read-only, the tmpfs is made read-only after all mounts are done.
+// shadow describes a directory that shadowDir has replaced with a tmpfs copy. If the original was read-only, the copy is made
+// read-only after all mounts are done.
 type shadow struct {
 	dir      string
 	readOnly bool
 }
 
-// shadows maps the device number of each shadow tmpfs to its directory. It can be global because a setup process handles only one
-// container.
+// shadows records each tmpfs that shadowDir has created, by device number. The variable can be global because a setup process
+// handles only one container.
 var shadows = map[uint64]shadow{}

@@ -33,7 +33,8 @@ type MappedPage struct {
 	ino   uint64
 }
 
-// The layout of a slot, in 64-bit words. Slot 0 is reserved for the boot tag.
+// These constants describe a slot, which is one pod's part of the fence page. The unit is 64-bit words. Slot 0 is reserved for a
+// hash of the boot ID.
 const (
 	slotWords    = 8
 	wordEpoch    = 0
@@ -41,8 +42,8 @@ const (
 	wordArmed    = 2
 )
 
-// MapPage maps the fence page fd, and takes ownership of fd on success. It tags a new page with the current boot, and rejects a
-// page from another boot.
+// MapPage maps the fence page with the file descriptor fd into memory. On success it takes ownership of fd. If the page is new,
+// MapPage marks it with the current boot ID. It rejects a page that is marked with another boot ID.
 func MapPage(fd int) (*MappedPage, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -94,8 +95,8 @@ func (p *MappedPage) Close() {
 
 func (p *MappedPage) word(slot, w int) *uint64 { return &p.words[slot*slotWords+w] }
 
-// Assign gives a slot to an epoch and clears its deadline. Only the agent may call it, and only after all processes of the slot's
-// previous epoch have exited.
+// Assign reserves a slot of the page for the pod with the given epoch, and clears the slot's deadline. Only the agent may call
+// it. All processes of the pod that used the slot before must have exited.
 func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), 0)
 	atomic.StoreUint64(p.word(slot, wordDeadline), 0)
@@ -103,7 +104,8 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline sets the Boottime until which the slot's pod may run. Only the agent may call it.
+// SetDeadline sets the time until which the pod in the given slot may run. The time is measured by [Boottime]. Only the agent may
+// call SetDeadline.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
@@ -117,12 +119,14 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns an upper bound for the deadline of the slot's kill timer, or 0 if the supervisor has not set the timer.
+// Armed returns the deadline that the supervisor of the given slot has published. The supervisor's kill timer fires no later than
+// this time. Armed returns 0 if the supervisor has not set the timer.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest granted or armed deadline of all slots, including slots of pods that the agent does not know.
+// Latest returns the latest deadline anywhere in the page. It considers both the deadlines that the agent has granted and those
+// for which supervisors have set their kill timers. It includes pods that the agent does not know.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -136,7 +140,7 @@ func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }
 
-// Expired reports whether the slot belongs to epoch and its supervisor's kill timer is due.
+// Expired reports whether the slot belongs to the given epoch, and the time of its supervisor's kill timer has been reached.
 func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	armed := p.Armed(slot)
 	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && Boottime() >= armed-fence.KillLead

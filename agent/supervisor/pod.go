@@ -40,8 +40,8 @@ type pod struct {
 	dir   string
 	rec   PodRecord
 	fence *podFence // nil for a pod that is not fenced
-	// forks carries functions to run on the main thread. Containers must be forked there because that thread never exits, and the
-	// parent death signal fires when the forking thread exits.
+	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. The
+	// kernel sends a child its parent death signal as soon as the thread that forked it exits.
 	forks chan func()
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
@@ -50,7 +50,7 @@ type pod struct {
 
 	mu       sync.Mutex
 	newest   map[string]*instance
-	children map[int]*instance // setups and inits by pid, until they are reaped
+	children map[int]*instance // the setup and init processes that have not been reaped, by PID
 	holder   holder
 	watchers map[chan struct{}]bool
 	changes  int64 // see State.Changes
@@ -137,7 +137,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	return p, l, nil
 }
 
-// loop runs on the main thread. It forks and reaps children, and retries failed record writes.
+// loop runs on the main thread. It forks and reaps child processes. If a container record could not be written, loop tries again.
 func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	retry := time.NewTimer(time.Hour)
 	for {
@@ -157,13 +157,14 @@ func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	}
 }
 
-// reap reaps all exited children. If an init without a private PID namespace has exited, reap also kills its remaining processes.
+// reap reaps all child processes that have exited. If a container has no PID namespace of its own and its init has exited, reap
+// also kills the container's remaining processes.
 func (p *pod) reap() {
 	orphans := false
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
-		p.mu.Lock() // reap under the lock, so that a PID in children cannot have been reused
+		p.mu.Lock() // hold the lock, so that p.children never contains a PID that was reused
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
 		if err != nil || pid <= 0 {
 			p.mu.Unlock()
@@ -181,7 +182,7 @@ func (p *pod) reap() {
 					in.status = statusOf(ws, &ru)
 				}
 			}
-			defer in.unreaped.Done() // only after the orphans have been killed
+			defer in.unreaped.Done() // deferred, so that the orphans are killed first
 		}
 		p.mu.Unlock()
 	}
@@ -190,13 +191,15 @@ func (p *pod) reap() {
 	}
 }
 
-// orphans returns the descendants of the supervisor and the holder that do not belong to a live init.
+// orphans returns the processes that are left over from containers whose init has exited. It searches the descendants of the
+// supervisor and of the holder.
 func (p *pod) orphans() iter.Seq[int] {
 	all := Stats()
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Do not add PID 0 if there is no holder. It is the PPID of every process whose parent is in another PID namespace.
+	// If there is no holder, its PID is 0, which must not be added to the set. Every process whose parent is in another PID
+	// namespace has the parent PID 0.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
@@ -383,7 +386,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
-		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if the init never reports
+		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if the init reports no exit status
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
 	if cfg.Image != nil {
@@ -453,9 +456,11 @@ func (p *pod) markerEnv(image *Image) []string {
 	return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + p.rec.WorkDir}
 }
 
-// TimerSlack is the timer slack of supervisors and inits. It saves wakeups, and does not delay the fence because POSIX timers
-// have no slack. EnvTimerSlack passes the containers' timer slack to a supervisor, in nanoseconds. If it is unset, containers
-// inherit the supervisor's initial slack.
+// TimerSlack is the timer slack of supervisors and inits, which is how long the kernel may delay their wakeups. It reduces the
+// number of wakeups. It does not delay the fence, because POSIX timers have no slack.
+//
+// EnvTimerSlack is the environment variable that gives a supervisor the timer slack for containers, in nanoseconds. If it is
+// unset, containers inherit the supervisor's initial slack.
 const (
 	TimerSlack    = 10 * time.Millisecond
 	EnvTimerSlack = "MUSTER_TIMER_SLACK"
@@ -481,7 +486,7 @@ func (p *pod) find(body []byte) (in *instance, req instanceRequest, err error) {
 	return in, req, nil
 }
 
-// stop handles reqStop. Each concurrent call has a separate timer, so the earliest deadline wins.
+// stop handles a reqStop request. If several requests stop the same instance, it is killed when the first of their grace periods ends.
 func (p *pod) stop(b []byte) error {
 	in, req, err := p.find(b)
 	if err != nil {
@@ -536,7 +541,7 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}
 	select {
 	case <-in.done:
-	case <-in.started: // bounded by startTimeout
+	case <-in.started: // this takes at most startTimeout
 	}
 	select {
 	case <-in.done:
@@ -554,7 +559,8 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	// Do not block on a stuck exec server. Waiting probes would use up maxConns, and the agent could no longer stop the container.
+	// Send without blocking, because the exec server may be stuck. Otherwise blocked probes would use up all of the supervisor's
+	// connections (maxConns), and the agent could not connect to stop the container.
 	serr := net.ErrClosed
 	if err := rc.Control(func(fd uintptr) {
 		ctl.Control(func(to uintptr) {

@@ -23,10 +23,11 @@ type Stat struct {
 	State byte
 	// StartTime is in clock ticks since boot.
 	StartTime uint64
-	// CPU is the user and system time of the process. WaitedCPU is the total of its reaped descendants.
+	// CPU is the user and system time of the process. WaitedCPU is the total CPU time of its descendants that have been reaped.
 	CPU, WaitedCPU time.Duration
 
-	// hasEnviron is true if the process has a nonempty environment, or is in the middle of an exec and may get one.
+	// hasEnviron is true if the process has a nonempty environment. It is also true during an exec, when the new environment is
+	// not visible yet.
 	hasEnviron bool
 }
 
@@ -188,8 +189,9 @@ func descendants(root int) iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// killUntilNone repeatedly kills the processes that find yields, and reports whether all were gone within limit. It requires two
-// empty scans in a row, because one scan can miss a process that is forking.
+// killUntilNone calls the function find and kills the processes that it yields. It repeats this until no process is left, and
+// reports whether it finished within the time limit. Two scans in a row must be empty, because a single scan can miss a process
+// that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	for end, wait, none := time.Now().Add(limit), time.Millisecond, 0; ; {
 		found := false
@@ -215,11 +217,11 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 // maxEnviron limits how many bytes of a process's environment are searched.
 const maxEnviron = 256 << 10
 
-// FindByEnv yields the live processes whose /proc/PID/environ contains any of the NAME=VALUE entries in want. It misses processes
-// that replaced their environment or that the caller may not inspect.
+// FindByEnv yields the live processes whose /proc/PID/environ contains any of the given NAME=VALUE entries. It cannot find
+// processes that have replaced their environment, or processes that the caller may not inspect.
 //
 // A process has no environment during an exec. This usually lasts microseconds, but longer if the process waits for CPU or disk.
-// Such processes are retried for up to timeout, after all others have been yielded.
+// FindByEnv first yields all other processes, and then checks such a process again until the timeout expires.
 func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		buf := make([]byte, maxEnviron)
@@ -248,7 +250,8 @@ func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	}
 }
 
-// environHas reports whether a process's environment contains an entry of want. sure is false if the caller should try again.
+// environHas reports whether a process's environment contains any of the given entries. The second result is false if the answer
+// is not known yet and the caller should try again.
 func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	fd, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/environ", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -281,12 +284,13 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 const (
 	EnvPodUID = "MUSTER_POD_UID"
 	EnvPodDir = "MUSTER_POD_DIR"
-	// EnvSandbox identifies the pod in a container with an image, where EnvPodDir is the same for all pods.
+	// EnvSandbox identifies the pod in a container that has an image. EnvPodDir cannot do that, because it has the same value in
+	// all such containers.
 	EnvSandbox = "MUSTER_SANDBOX"
 )
 
-// KillPod kills all processes that have the pod's marker variables in their environment. It reports whether they were all gone
-// within limit and before ctx was done.
+// KillPod kills all processes of a pod. It recognizes them by the environment variables EnvPodDir and EnvSandbox. It returns
+// false if the time limit passes or ctx is done before all the processes are gone.
 func KillPod(ctx context.Context, pod PodRecord, limit time.Duration) bool {
 	return killUntilNone(limit, func() iter.Seq[int] {
 		if ctx.Err() != nil {

@@ -47,8 +47,8 @@ type PodRecord struct {
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
-	// WorkDir is the host path of MUSTER_POD_DIR. Unlike the UID it is unique per epoch and agent, so KillPod uses it to identify
-	// the pod's processes.
+	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes. The UID would not work for
+	// that, because it stays the same across epochs and agents.
 	WorkDir string
 	// OwnNetwork creates a network namespace for the pod. HostIPC keeps the pod in the host's IPC namespace. Both apply only with
 	// IsolationFull.
@@ -56,7 +56,7 @@ type PodRecord struct {
 	// HostPID runs the containers in the host's PID namespace. SharePID runs them in one shared namespace, and does not work with
 	// IsolationUser.
 	HostPID, SharePID bool
-	// UserNamespace means that containers with an image run in a user namespace, whose root owns the volumes.
+	// UserNamespace means that containers with an image run in a user namespace. The root user of that namespace owns the volumes.
 	UserNamespace bool
 	// Memory lists the pod's tmpfs directories.
 	Memory []MemoryDir
@@ -127,11 +127,13 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is set only in the response to Start. A State whose Changes is at least this value includes the start.
+	// Change is the value of State.Changes just after the instance started. A State with this value or a higher value reflects
+	// the start. The field is set only in the response to [Client.Start].
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string
-	// FallbackToLogs selects the tail of the log as the termination message if the container fails without writing one.
+	// FallbackToLogs applies if the container fails without writing a termination message. If it is true, the end of the log is
+	// used as the message.
 	FallbackToLogs bool
 }
 
@@ -312,8 +314,9 @@ func (s *SupervisorRecord) Alive() bool {
 	return err == nil && st.StartTime == s.StartTime && !st.Dead()
 }
 
-// Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file, and readers use the
-// last value of each name. The records for start and exit fit in one block together, so readers never see a partial write.
+// Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file. If a field occurs more
+// than once, readers use its last value. The two records that are written at start and at exit fit in one disk block, so readers
+// never see a partial write.
 func (c *ContainerRecord) Write(podDir string) error {
 	var l recordWriter
 	l.str("name", c.Name)
@@ -376,8 +379,8 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	return all, nil
 }
 
-// newerThan reports whether instance r started after instance o of the same container. The start time only breaks ties between
-// equal attempt numbers, because the clock may have been set back.
+// newerThan reports whether instance r started after instance o of the same container. It compares the attempt numbers first,
+// because the clock may have been set back. It compares the start times only if those numbers are equal.
 func (r record) newerThan(o record) bool {
 	if a, b := r.int("attempt"), o.int("attempt"); a != b {
 		return a > b
@@ -401,7 +404,7 @@ func (s *SupervisorRecord) Kill() error {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(fd)
-	if !s.Alive() { // checking after the pidfd is open rules out PID reuse
+	if !s.Alive() { // check after opening the pidfd, so that the pidfd cannot refer to a new process with this PID
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {

@@ -74,16 +74,17 @@ func setUp(serverArgv []string) error {
 	return plan.start(state)
 }
 
-// planStart adds the calls that tie the init's lifetime to the supervisor, and that wait for permission to start the command.
+// planStart adds the system calls that determine what happens to the init when the supervisor dies. It also adds the calls with which
+// the init waits for the supervisor's permission to start the command.
 func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The command may be PID 1 only if the pod has a holder. Otherwise the fence relies on PID 1's parent death signal, which
-		// the command could change, as "tini -p" does.
+		// The command may be PID 1 only if the pod has a holder process, whose death kills the whole pod. Without a holder, the
+		// fence relies on the parent death signal of PID 1. The command could change that signal, as "tini -p" does.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
-	} else { // the init must outlive the supervisor, so that the exec server can find and kill its descendants
+	} else { // the init must outlive the supervisor, because the exec server finds the processes to kill through the init
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
@@ -147,7 +148,7 @@ func (c *initConfig) isolate(child *syscallList) error {
 		}
 		return nil
 	}
-	if c.hostname != "" && c.isolation == IsolationUser { // otherwise the supervisor has set it
+	if c.hostname != "" && c.isolation == IsolationUser { // with IsolationFull, the supervisor has set the hostname
 		if err := unix.Sethostname([]byte(c.hostname)); err != nil {
 			return errors.New("set host name " + c.hostname + ": " + err.Error())
 		}
@@ -168,8 +169,8 @@ func (c *initConfig) isolate(child *syscallList) error {
 	return c.Image.asRoot(func() error { return imageMounts(c) })
 }
 
-// confine adds the calls that reduce the child to the container's privileges. The order matters, because earlier steps need
-// capabilities that later steps drop.
+// confine adds the system calls that drop all privileges that the container must not have. The order matters, because the earlier
+// steps need capabilities that the later steps drop.
 func (c *initConfig) confine(child *syscallList) error {
 	files := new(unix.Rlimit)
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, files); err != nil {
@@ -261,8 +262,9 @@ type program struct {
 	inherited []int
 }
 
-// openProgram opens the running binary so that it can still be executed after pivot_root. A cgo build also needs the host's
-// dynamic loader and libraries, which an image lacks. These are found in maps and passed as file descriptors.
+// openProgram opens the running binary, so that it can still be executed after pivot_root. A cgo build also needs the host's
+// dynamic loader and libraries, which are missing from an image. openProgram passes these files as file descriptors. It finds
+// them in the argument maps, which is the content of /proc/self/maps.
 func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
 	p = &program{argv: argv, env: os.Environ()}
 	p.inherit(initCtlFD)

@@ -48,14 +48,15 @@ func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	return attr
 }
 
-// TryImageCommand returns the arguments and attributes for running the supervisor binary to test whether images work. The command
-// prints an error message, or nothing on success. dir must be a new path in the data directory, and the caller removes it
-// afterwards. ids is zero if pods have no user namespace.
+// TryImageCommand returns the arguments and process attributes that make the supervisor binary test whether images work. If the
+// test fails, the command prints an error message. Otherwise it prints nothing. dir must be a new path in the data directory, and
+// the caller removes it afterwards. The range ids is zero if pods have no user namespace.
 func (i Isolation) TryImageCommand(dir string, ids IDRange) ([]string, *syscall.SysProcAttr) {
 	return []string{"image", dir, string(i), strconv.Itoa(ids.First), strconv.Itoa(ids.Size)}, i.namespaces(&StartConfig{Image: &Image{}})
 }
 
-// detectIsolation returns the strongest isolation that the kernel allows. It tests each level by running the "noop" subcommand in it.
+// detectIsolation returns the strongest isolation level that the kernel allows. It tests a level by running the "noop" subcommand
+// in that level's namespaces.
 func detectIsolation(self []string) Isolation {
 	try := []Isolation{IsolationUser}
 	if os.Geteuid() == 0 {
@@ -81,7 +82,7 @@ func waitForExit(pid int) bool {
 	}
 }
 
-// noop exits with 0 if it runs as PID 1 and can mount /proc, as a container's init must.
+// noop returns the exit status 0 if this process is PID 1 and can mount /proc. A container's init has the same two requirements.
 func noop() int {
 	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1

@@ -45,7 +45,7 @@ func newKillTimer() (*killTimer, error) {
 // set arms the timer for the given Boottime. A time in the past kills the process immediately.
 func (t *killTimer) set(at time.Duration) error {
 	const timerAbstime = 1
-	spec := itimerspec{value: unix.NsecToTimespec(int64(max(at, 1)))} // 0 would disarm it
+	spec := itimerspec{value: unix.NsecToTimespec(int64(max(at, 1)))} // a value of 0 would disarm the timer
 	_, _, e := unix.Syscall6(unix.SYS_TIMER_SETTIME, uintptr(t.id), timerAbstime, uintptr(unsafe.Pointer(&spec)), 0, 0, 0)
 	if e != 0 {
 		return os.NewSyscallError("timer_settime", e)

@@ -17,9 +17,10 @@ func (r IDRange) podMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{{ContainerID: 0, HostID: r.First, Size: r.Size}}
 }
 
-// hostPathMap returns the ID mapping for hostPath mounts, in which ContainerID is the ID on disk. Non-root users have the same ID
-// on disk as in the container, and the container's root is stored as First. The host's root is mapped to an ID outside the pod's
-// range. If it were unmapped, the kernel would deny writes even to its directories with mode 0777.
+// hostPathMap returns the ID mapping for hostPath mounts. In this mapping, ContainerID is the ID on disk. Non-root users have the
+// same ID on disk as in the container. Files of the container's root user are stored with the ID r.First. The host's root user is
+// mapped to an ID outside the pod's range. Without that entry, the kernel would deny writes to directories of the host's root
+// user, even with mode 0777.
 func (r IDRange) hostPathMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{
 		{ContainerID: 0, HostID: r.First + r.Size, Size: 1},

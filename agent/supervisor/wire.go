@@ -136,7 +136,8 @@ type StartConfig struct {
 	Mounts   []Mount
 	// Groups are supplemental groups.
 	Groups []int64
-	// ReadOnlyRoot makes everything read-only except Mounts, the pod's directory and, without an image, /tmp.
+	// ReadOnlyRoot makes the container's file system read-only. It does not affect Mounts or the pod's directory. If the
+	// container has no image, /tmp also stays writable.
 	ReadOnlyRoot bool
 	// NoNewPrivileges prevents setuid programs from gaining privileges.
 	NoNewPrivileges bool
@@ -155,8 +156,8 @@ type StartConfig struct {
 	Image *Image
 	// StopSignal is the signal that Stop sends first; 0 means SIGTERM.
 	StopSignal int
-	// TerminationLog is the container path at which TerminationFile is mounted, or empty for none. FallbackToLogs is copied to
-	// the ContainerRecord.
+	// TerminationLog is the path in the container at which TerminationFile is mounted. If it is empty, the file is not mounted.
+	// FallbackToLogs is copied to the ContainerRecord.
 	TerminationLog string
 	FallbackToLogs bool
 }
@@ -182,8 +183,8 @@ type Image struct {
 	Volumes []string
 	// PodDir is the container path at which the pod's WorkDir is mounted.
 	PodDir string
-	// Users is the ID range of the pod's user namespace, or zero for none. It requires IsolationFull, and must be the same for
-	// all containers of the pod.
+	// Users is the ID range of the pod's user namespace. It is zero if the pod has no user namespace. A nonzero range requires
+	// IsolationFull, and must be the same for all containers of the pod.
 	Users IDRange
 }
 
@@ -194,7 +195,7 @@ func (i *Image) fields() []any {
 // Mount is a bind mount of a host file or directory.
 type Mount struct {
 	Source, Target string
-	// Within, if set, is an ancestor of Source. Symlinks in Source must not escape from it.
+	// Within is an optional directory that contains Source. Symlinks in the path Source must not lead out of this directory.
 	Within string
 	// SubPath selects a path below Source. It must not escape from Source, and is created if it is missing.
 	SubPath  string
@@ -222,7 +223,7 @@ type ExecRequest struct {
 	Timeout time.Duration
 	// OutputLimit truncates stdout and stderr to this many bytes each. It is capped at MaxOutput.
 	OutputLimit int
-	// TTY makes the terminal passed to Interact the command's controlling terminal.
+	// TTY means that the streams passed to Interact are a terminal. That terminal becomes the command's controlling terminal.
 	TTY bool
 }
 
@@ -255,7 +256,7 @@ type State struct {
 	Fenced bool
 	// Containers has the newest instance of each container.
 	Containers []ContainerRecord
-	// Changes increases with every state change, so it orders states by age. Older supervisors always report 0.
+	// Changes counts the changes of the pod's state, so a newer State has a higher value. Older supervisors always report 0.
 	Changes int64
 }
 

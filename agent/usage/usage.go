@@ -37,7 +37,8 @@ type Reading struct {
 
 // Config provides the sources that a Meter reads in addition to the runtime.
 type Config struct {
-	// Node is the node's name. Its hash offsets the schedule, so that nodes do not all report at the same time.
+	// Node is the node's name. A hash of the name decides when in each interval the node measures, so that nodes do not all
+	// report at the same time.
 	Node string
 	// Machine and Self return the usage of the machine and of this process.
 	Machine, Self func() Reading
@@ -51,7 +52,7 @@ type Meter struct {
 	runtime Runtime
 	log     *slog.Logger
 
-	// previous is only accessed by Run.
+	// previous contains the samples of the last measurement. Only the method Run accesses it.
 	previous readings
 
 	mu       sync.Mutex
@@ -93,7 +94,8 @@ func (m *Meter) Run(ctx context.Context) error {
 	}
 }
 
-// pause returns the time until the node's next scheduled measurement. It skips one that is too close to give a meaningful average.
+// pause returns the time until the node's next scheduled measurement. If that measurement is less than half an Interval away, it
+// is skipped, because its CPU average would not be meaningful.
 func (m *Meter) pause(now time.Time) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(m.cfg.Node))
@@ -105,8 +107,8 @@ func (m *Meter) pause(now time.Time) time.Duration {
 	return next
 }
 
-// Next waits for a measurement whose sequence number is greater than after, and returns the latest with its number. Numbers start
-// at 1. Next fails only when ctx ends.
+// Next waits for a measurement whose sequence number is greater than the given number. It returns the latest measurement and its
+// sequence number. Sequence numbers start at 1. Next fails only when ctx ends.
 func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error) {
 	for {
 		m.mu.Lock()
@@ -187,8 +189,8 @@ func (m *Meter) measure(ctx context.Context) error {
 	return err
 }
 
-// rate returns the average CPU usage between two readings and the memory of the second. A sum over several processes can decrease
-// when one exits; that counts as zero usage.
+// rate returns the average CPU usage between two readings, and the memory usage of the second reading. The total CPU time of
+// several processes can decrease when a process exits. In that case, the CPU usage is reported as zero.
 func rate(prev, cur Reading, window time.Duration) spec.Usage {
 	u := spec.Usage{MicroCPU: -1, MemoryBytes: cur.MemoryBytes}
 	if window > 0 && prev.CPU >= 0 && cur.CPU >= 0 {

@@ -1,5 +1,5 @@
 // Command muster-supervisor is the small binary that runs as a pod's supervisor, a container's init, or a node's guard. The agent
-// starts it, and users never need to. See agent/supervisor and agent/guard.
+// starts it, so users do not need to run it. See agent/supervisor and agent/guard.
 package main
 
 import (

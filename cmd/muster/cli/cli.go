@@ -131,7 +131,8 @@ func UnknownCommand(cmd *cobra.Command, args []string) error {
 	return errors.New(msg)
 }
 
-// Parent returns a command that only groups subcommands. Run by itself, it prints its help and fails with a usage error.
+// Parent returns a command that only groups subcommands. If it is run without a subcommand, it prints its help and fails with a
+// usage error.
 func Parent(use, short string, commands ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Args: UnknownCommand, RunE: func(cmd *cobra.Command, _ []string) error {
 		cmd.SetOut(cmd.ErrOrStderr())

@@ -125,12 +125,13 @@ func (o *options) report(obj object, err error) {
 	}
 }
 
-// maxConcurrentWrites limits the objects that are written in parallel. It is high because the store commits many writes with one
-// disk sync, and commits are slow while the first pods start on the same machine.
+// maxConcurrentWrites limits the number of objects that are written in parallel. The store commits parallel writes with a single
+// disk sync, so a high limit means fewer commits. That matters because commits are slow while the first pods are starting on the
+// same machine.
 const maxConcurrentWrites = 256
 
-// batchSize returns how many objects at the start of the list can be written concurrently. They have the same kind and distinct
-// names. A new kind ends the batch, because it may depend on the earlier objects.
+// batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind and
+// different names. An object of another kind ends the batch, because that object may depend on the earlier objects.
 func batchSize(objects []object) int {
 	seen := map[string]bool{}
 	for i := range objects {
@@ -143,8 +144,9 @@ func batchSize(objects []object) int {
 	return len(objects)
 }
 
-// inOrder calls do for 0 to n-1 with at most limit concurrent calls, and passes the results to take in index order. If take
-// returns false, no further calls start. inOrder returns when all started calls have finished.
+// inOrder calls do(i) for each i from 0 to n-1. The argument limit is the maximum number of concurrent calls. The results are
+// passed to the callback take, in the order of i. If that callback returns false, no further calls start. inOrder returns after
+// all started calls have finished.
 func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {
@@ -202,7 +204,7 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	return r
 }
 
-// maxApplies limits the attempts of a write that conflicts with concurrent writes.
+// maxApplies limits how often a write is tried if it conflicts with concurrent writes.
 const maxApplies = 5
 
 func (x object) write(ctx context.Context, c *client, replace bool) outcome {
@@ -244,7 +246,8 @@ func (x object) checkReplaceable(ctx context.Context, c *client) error {
 	return nil
 }
 
-// serverDryRun returns the outcome of a write and the object that it would store. For a new pod, it also finds a node.
+// serverDryRun asks the coordinator to simulate a write. It returns the outcome and the object that would be stored. For a new
+// pod, the outcome includes the node on which the pod would run.
 func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outcome, item) {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
@@ -265,7 +268,8 @@ func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outc
 	return outcome{err: err}, item{}
 }
 
-// dryRunCreate is serverDryRun for an object that does not exist yet or is being replaced.
+// dryRunCreate asks the coordinator to simulate the creation of an object. It is used if the object does not exist yet or is
+// being replaced.
 func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	if !x.kind.supports(kind.Create) {
 		return x.update(ctx, c, true)
@@ -283,8 +287,8 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	return out, applied
 }
 
-// place returns the node that the scheduler would choose for a replica of a Deployment or for an unscheduled stored pod. It
-// returns "" for other objects.
+// place returns the node that the scheduler would choose for a pod. If x is a Deployment, that pod is one of its replicas. x may
+// also be an existing pod that has no node yet. For other objects, place returns "".
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
 	switch v := x.value.(type) {
@@ -304,7 +308,8 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		}
 		template := v.GetSpec().GetTemplate()
 		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
-		// The scheduler ignores a stored pod with the same name. Reuse a replica's name, so that the trial pod does not compete with it.
+		// Give the trial pod the name of an existing replica. The scheduler ignores a stored pod with the same name, so the trial
+		// pod does not have to compete with that replica.
 		for _, p := range pods {
 			if p.GetMeta().GetOwner().GetName() == x.name && p.GetNode() != "" {
 				meta.Name = p.GetMeta().GetName()
@@ -325,13 +330,14 @@ func (e *unschedulableError) Error() string {
 	return fmt.Sprintf(`it would fit no node now: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
-// update creates or updates the object and returns it as stored. With validateOnly, nothing is stored.
+// update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
 	r, err := x.kind.call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
 	return outcome{done: display.EnumWord(r.Result.String(), "WRITE_RESULT_"), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
 }
 
-// clientDryRun returns the outcome of a write. It sends the object to the coordinator only to compare it with an existing one.
+// clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already
+// exists, to find out whether it has changed.
 func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
@@ -344,8 +350,9 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// checkServerFields compares the manifest's server-set fields with the live object. Equal values are accepted silently, and other
-// values are ignored with a warning. A different node name or owner is an error, because the user expects it to have an effect.
+// checkServerFields checks the fields in the manifest that normally only the server sets. A value that equals the live object's
+// value is accepted. Other values are ignored with a warning. A different node name or owner is an error, because the user
+// expects these fields to have an effect.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil

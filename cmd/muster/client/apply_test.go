@@ -206,7 +206,7 @@ func TestReplaceChangesEveryImmutableField(t *testing.T) {
 			{c.to, "", "apply with --replace\n"},
 			{c.to, "--replace --dry-run=server", " replaced (server dry run)\n"},
 		}
-		if c.kind != "Pod" && c.kind != "Deployment" { // their deletion needs a leader, which this coordinator lacks
+		if c.kind != "Pod" && c.kind != "Deployment" { // only a leader can delete these kinds, and this test runs no leader
 			steps = append(steps, step{c.to, "--replace", " replaced\n"}, step{c.to, "", " unchanged\n"})
 		}
 		for _, step := range steps {

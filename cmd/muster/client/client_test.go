@@ -202,7 +202,8 @@ func TestClientConfigPrecedence(t *testing.T) {
 	}
 }
 
-// Root renews the files in a directory that belongs to Prometheus' user.
+// In this scenario, root runs the export to renew the certificate files. The directory belongs to the Prometheus user, who can
+// create links in it.
 func TestConfigExportDoesNotFollowLinksOutOfTheDirectory(t *testing.T) {
 	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "passwd")
 	if err := os.Symlink(outside, filepath.Join(dir, "key.pem")); err != nil {

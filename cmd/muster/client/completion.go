@@ -21,7 +21,8 @@ func completeObjects(o *options) cobra.CompletionFunc {
 	}
 }
 
-// completeNames returns the object names of a kind for shell completion, or nil after an error or two seconds.
+// completeNames returns the names of the objects of one kind, for shell completion. It returns nil if the request fails or takes
+// more than two seconds.
 func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -111,7 +111,7 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 	return conf, path, err
 }
 
-// issue returns target with a new key and a certificate for the given role. The caller needs the admin role.
+// issue returns a copy of the context target with a new key and a certificate for the given role. The caller needs the admin role.
 func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
 	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
@@ -153,7 +153,8 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	// The directory may belong to another user, such as Prometheus, whose symbolic links must not redirect the writes.
+	// The directory may belong to another user, such as Prometheus. Use os.Root, so that this user cannot redirect the writes
+	// with symbolic links.
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ func (o *options) run(f func(ctx context.Context, c *client, args []string) erro
 	}
 }
 
-// runOnPod is like run for a command whose first argument is POD or pod/POD.
+// runOnPod is like options.run, but for a command whose first argument is POD or pod/POD. It passes the pod's name to f.
 func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		name, err := podName(args[0])
@@ -99,7 +99,8 @@ func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) e
 	}
 }
 
-// receiveAll calls handle for each message until the stream ends or handle fails. It returns nil at the end of the stream.
+// receiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if
+// the stream ends normally.
 func receiveAll[M any](stream interface{ Recv() (M, error) }, handle func(M) error) error {
 	for {
 		m, err := stream.Recv()
@@ -127,7 +128,7 @@ func copyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ 
 func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 		opts ...grpc.CallOption) error {
-		if method != musterv1.ImageService_PullImage_FullMethodName { // pulls can take long, and the agent cancels stalled ones
+		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may be slow; the agent cancels it if it stalls
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, callTimeout)
 			defer cancel()

@@ -28,7 +28,8 @@ type customColumn struct {
 	path *jsonPath
 }
 
-// parseColumns parses "NAME:.path,NAME:.path". A file has the names on its first line and the paths on its second.
+// parseColumns parses text of the form "NAME:.path,NAME:.path". If fromFile is true, the text instead has the names on its first
+// line and the paths on its second line.
 func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 	parts := strings.Split(text, ",")
 	if fromFile {
@@ -157,7 +158,8 @@ type fieldTerm struct {
 	not   bool
 }
 
-// --field-selector supports fieldsToSelect for all kinds with metadata, and podFieldsToSelect for pods.
+// fieldsToSelect lists the fields that --field-selector supports for all kinds with metadata. podFieldsToSelect lists the
+// additional fields for pods.
 var fieldsToSelect, podFieldsToSelect = []string{"metadata.name", "metadata.namespace"}, []string{"spec.nodeName", "status.phase"}
 
 // parseFields parses a comma-separated list of FIELD=VALUE, FIELD==VALUE and FIELD!=VALUE.

@@ -193,7 +193,8 @@ func selectorOf(d *musterv1.Deployment) string {
 	return ""
 }
 
-// waitForDeletion blocks until the object no longer exists. If uid is set, an object with another UID does not count.
+// waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an object with another UID has
+// taken the name.
 func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) error {
 	q := query{namespace: t.namespace, name: t.name}
 	if !t.kind.namespaced {

@@ -156,7 +156,7 @@ func (d *description) line(level int, key string, values ...string) {
 	}
 }
 
-// optional is like line, but writes nothing if the values are missing or empty.
+// optional writes a "key: value" line, unless the values are missing or empty.
 func (d *description) optional(level int, key string, values ...string) {
 	if strings.Join(values, "") != "" {
 		d.line(level, key, values...)
@@ -180,7 +180,7 @@ func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
 }
 
-// columns describes an object of any declared kind by its metadata and its table row.
+// columns writes a generic description that works for any kind. It shows the object's metadata and the columns of its table row.
 func (d *description) columns(i item) {
 	d.meta(i.object.GetMeta())
 	for n, c := range i.kind.columns {

@@ -157,7 +157,7 @@ func (d *description) endpoints(e *musterv1.Endpoints) {
 	d.optional(0, "Not Ready", unready...)
 }
 
-// config describes a ConfigMap or Secret. It prints texts in full, and only the sizes of binary or secret values.
+// config describes a ConfigMap or Secret. It prints text values in full. For binary or secret values, it prints only the size.
 func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, sizes map[string]int) {
 	d.meta(m)
 	d.head(0, "Data")

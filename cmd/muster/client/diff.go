@@ -62,7 +62,7 @@ of the live and the applied objects as arguments, and determines the exit status
 	return cmd
 }
 
-// comparison is the YAML of an object before and after an apply. live is empty for a new object.
+// comparison contains the YAML of an object before and after "muster apply". The field live is empty for a new object.
 type comparison struct {
 	// name has the form KIND.NAMESPACE.NAME, or KIND.NAME for a cluster-wide object.
 	name          string
@@ -93,7 +93,7 @@ func runDiff(ctx context.Context, o *options, d applyFlags) error {
 	})
 }
 
-// compare fills out with the live object and the result of a server dry run.
+// compare fetches the live object and performs a server dry run. It stores both versions of the object in *out.
 func (x object) compare(ctx context.Context, c *client, replace bool, out *comparison) outcome {
 	warnings, err := x.checkServerFields(ctx, c)
 	if err != nil {
@@ -105,7 +105,7 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	}
 	r, applied := x.serverDryRun(ctx, c, replace)
 	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
-		r.err = nil // apply would store an unschedulable pod too
+		r.err = nil // not an error, because "muster apply" stores a pod even if it fits no node
 	}
 	r.warnings = append(warnings, r.warnings...)
 	if r.err != nil {
@@ -146,7 +146,8 @@ func userFields(value any) (any, error) {
 	return manifest.WithoutServerFields(object), nil
 }
 
-// mask replaces a Secret's values with asterisks. Changed values still show up as a difference.
+// mask replaces the values in two versions of a Secret with asterisks. It marks the values that differ, so that they still appear
+// in the diff.
 func mask(before, after any) {
 	data := func(object any) map[string]any {
 		fields, _ := object.(map[string]any)

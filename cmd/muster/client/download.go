@@ -11,7 +11,8 @@ import (
 // downloadTimeout limits the download of one manifest, which has at most 16 MiB.
 const downloadTimeout = time.Minute
 
-// httpsOnly rejects plain HTTP, even after a redirect, because the cluster runs the commands in a manifest.
+// httpsOnly is a transport that rejects plain HTTP, even after a redirect. An attacker who could modify a downloaded manifest
+// could run any command in the cluster.
 type httpsOnly struct{ next http.RoundTripper }
 
 func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -21,7 +22,8 @@ func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 	return t.next.RoundTrip(req)
 }
 
-// download reads a manifest from a URL. The source's name omits the user and the query, which may be credentials.
+// download reads a manifest from a URL. The name of the returned source is the URL without its user and query parts, because they
+// may contain credentials.
 func download(ctx context.Context, transport http.RoundTripper, address string) (source, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
@@ -30,7 +32,7 @@ func download(ctx context.Context, transport http.RoundTripper, address string) 
 	name := req.URL.Scheme + "://" + req.URL.Host + req.URL.EscapedPath()
 	resp, err := (&http.Client{Transport: httpsOnly{transport}, Timeout: downloadTimeout}).Do(req)
 	if err != nil {
-		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err)) // the *url.Error repeats the whole URL
+		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err)) // unwrap the *url.Error, whose text includes the whole URL
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {

@@ -91,7 +91,8 @@ type drain struct {
 	node  string
 	// evicted has the pods whose eviction is in progress, by UID.
 	evicted map[string]evicted
-	// lastError is the last eviction error printed for each pod, by UID. It suppresses repetitions.
+	// lastError maps a pod's UID to the last eviction error that was printed for the pod. It is used to avoid printing the same
+	// error again.
 	lastError map[string]string
 }
 
@@ -118,7 +119,8 @@ func (d *drain) cordon(ctx context.Context) error {
 
 // remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
 type remaining struct {
-	// Pods in leaving are being evicted. Pods in refused wait for a disruption budget. Pods in stuck need action from the user.
+	// The map leaving contains the pods that are being evicted. The map refused contains the pods that a disruption budget
+	// protects. The map stuck contains the pods that need action from the user.
 	leaving, refused, stuck map[string]string
 }
 
@@ -160,8 +162,8 @@ func (d *drain) run(ctx context.Context) error {
 	}
 }
 
-// timedOut reports the remaining pods if --timeout has expired, and otherwise returns err. It checks both ctx and err, because
-// the server may see the deadline slightly earlier.
+// timedOut prints the remaining pods if --timeout has expired, and otherwise returns err. It looks for the timeout in both ctx
+// and err, because the server may notice the deadline slightly before the client does.
 func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
 	if d.o.timeout > 0 && (isCode(err, codes.DeadlineExceeded) || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.timeout))
@@ -225,7 +227,7 @@ func (d *drain) checkEmptyDirs(ctx context.Context) error {
 		strings.Join(names, ", "))
 }
 
-// evictAll runs one round. It prints the pods that have left since the last round and tries to evict the others.
+// evictAll tries once to evict each pod that is still on the node. It also prints the pods that have left since the previous call.
 func (d *drain) evictAll(ctx context.Context) (remaining, error) {
 	l := remaining{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
 	pods, err := d.pods(ctx)
@@ -302,7 +304,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	return nil
 }
 
-// markLeaving records an accepted eviction and prints it the first time.
+// markLeaving records that the coordinator has accepted the eviction of a pod. It prints at most one message per pod.
 func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining) {
 	m, name := p.GetMeta(), fullName(p)
 	dry := ""

@@ -17,10 +17,11 @@ import (
 // errUnchanged aborts an edit that would change nothing.
 var errUnchanged = errors.New("nothing to change")
 
-// maxEdits limits the attempts of an edit that conflicts with concurrent writes.
+// maxEdits limits how often an edit is tried if it conflicts with concurrent writes.
 const maxEdits = 10
 
-// edit reads an object, calls change on it and writes it. It retries after a revision conflict. An error from change aborts it.
+// edit reads an object, lets the callback modify it, and writes it back. After a revision conflict, it starts again. If the
+// callback returns an error, edit returns that error without writing.
 func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (kind.Response, error) {
 	for try := 1; ; try++ {
 		i, err := t.kind.find(ctx, c, t.namespace, t.name)
@@ -37,8 +38,8 @@ func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change fu
 	}
 }
 
-// changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
-// if the stored Deployment stays the same.
+// changeDeployment reads a Deployment, lets the callback modify it, and writes it back. After a revision conflict, it starts
+// again. It reports whether the stored Deployment has changed.
 func changeDeployment(ctx context.Context, o *options, c *client, name string,
 	change func(*musterv1.Deployment) error) (changed bool, err error) {
 	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {

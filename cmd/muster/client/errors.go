@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// isImmutableError reports whether a write was rejected only because it changes immutable fields. With any other field error,
-// recreating the object would fail too.
+// isImmutableError reports whether a write was rejected only because it changes immutable fields. It returns false if there is
+// also another field error, because then recreating the object would fail too.
 func isImmutableError(err error) bool {
 	s, ok := status.FromError(err)
 	if !ok || s.Code() != codes.InvalidArgument {
@@ -51,7 +51,8 @@ func reportedIf(failed bool) error {
 	return nil
 }
 
-// wrapPodNotFound is wrapNotFound for calls that also return NotFound for a missing container. It checks which one is missing.
+// wrapPodNotFound is like wrapNotFound, but for calls in which NotFound can refer to either the pod or a container. It looks up
+// the pod, and replaces the error only if that lookup fails.
 func wrapPodNotFound(ctx context.Context, c *client, namespace, name string, err error) error {
 	if reason.Of(err) == reason.NotFound {
 		if _, podErr := podKind.get(ctx, c, namespace, name); podErr != nil {

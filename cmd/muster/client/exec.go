@@ -126,7 +126,8 @@ func (o *options) copyExecOutput(stream musterv1.PodService_ExecPodClient) error
 	}
 }
 
-// execError improves the message for a missing pod, and maps a failed start to exitCannotStart.
+// execError converts an error from an exec. If the command could not start, it prints the error and returns the exit status
+// exitCannotStart. If the pod does not exist, it returns a more helpful error.
 func (o *options) execError(ctx context.Context, c *client, start *musterv1.ExecStart, err error) error {
 	if reason.Of(err) == reason.CannotStart {
 		fmt.Fprintln(o.env.Stderr, cli.Explain(err))
@@ -147,7 +148,7 @@ func (t *execInput) send(m *musterv1.ExecPodRequest) error {
 	return t.stream.Send(m)
 }
 
-// copy sends the data of from as the command's stdin, and then closes that stdin.
+// copy sends all data from the reader to the command's stdin, and then closes the command's stdin.
 func (t *execInput) copy(from io.Reader) {
 	buf := make([]byte, 32<<10)
 	for {

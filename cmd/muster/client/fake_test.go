@@ -68,7 +68,7 @@ type fake struct {
 	probeUsages []*musterv1.ProbeUsage
 	// synced, if set, is called after a Deployment watch has sent its initial list.
 	synced func()
-	// follow has the responses of WatchProbeResults, and followEnd is its final error.
+	// follow lists the responses that WatchProbeResults sends. followEnd is the error that it returns afterwards.
 	follow    []*musterv1.WatchProbeResultsResponse
 	followEnd error
 	status    *musterv1.GetStatusResponse
@@ -478,7 +478,7 @@ func (s podServer) DeletePod(_ context.Context, r *musterv1.DeletePodRequest) (*
 	return &musterv1.DeletePodResponse{Pod: p}, nil
 }
 
-// later applies change after deleteAfter, or never if that is negative.
+// later calls the given function after the delay f.deleteAfter. If the delay is negative, the function is never called.
 func (f *fake) later(change func()) {
 	after := f.deleteAfter // copied, because a test may change the field
 	if after < 0 {
@@ -867,7 +867,8 @@ func seconds(n float64) *durationpb.Duration {
 
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(time.Now().Add(-d)) }
 
-// minutesAgo returns a time whose age prints as n minutes for most of the next minute. n must be at least 10.
+// minutesAgo returns a time slightly more than n minutes ago. Tables show its age as n minutes for the next 55 seconds. n must be
+// at least 10.
 func minutesAgo(n int) *timestamppb.Timestamp {
 	return ago(time.Duration(n)*time.Minute + 5*time.Second)
 }

@@ -54,7 +54,7 @@ type getFlags struct {
 	labels                               []string
 	sortBy, fields                       string
 	container, kind, involved            string
-	// terms and order are the parsed forms of fields and sortBy.
+	// terms is the parsed value of --field-selector, and order is the parsed value of --sort-by.
 	terms []fieldTerm
 	order *jsonPath
 }

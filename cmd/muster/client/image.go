@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	// maxConcurrentNodes limits how many nodes work at a time, to protect the registry and the coordinator's network.
+	// maxConcurrentNodes limits the number of nodes on which an image command runs at the same time. The limit protects the
+	// registry and the coordinator's network from overload.
 	maxConcurrentNodes = 16
 	// archivePartBytes is the maximum data size of one ImportImages message.
 	archivePartBytes = 32 << 10
@@ -61,13 +62,13 @@ func imageCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// imageRun is one run of a subcommand of "muster image".
+// imageRun is the state of a running subcommand of "muster image".
 type imageRun struct {
 	env     cli.Env
 	images  musterv1.ImageServiceClient
 	printer *printer
 	nodes   []string
-	// results collects the output for formats other than a table, which are printed at the end.
+	// results collects the images that the nodes return. For output formats other than a table, they are printed together at the end.
 	results []nodeImage
 	failed  bool
 }
@@ -77,7 +78,7 @@ type nodeImage struct {
 	*musterv1.Image
 }
 
-// names returns the image's tags. It falls back to the digests, and then to the ID.
+// names returns the image's tags. If the image has no tags, it returns the digests. If it has no digests either, it returns the ID.
 func (i nodeImage) names() []string {
 	switch {
 	case len(i.GetTags()) > 0:
@@ -103,7 +104,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 		o.outputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if cmd.Flags().Changed("node") && len(nodes) == 0 { // an unset shell variable must not mean all nodes
+		if cmd.Flags().Changed("node") && len(nodes) == 0 { // --node "$UNSET" must not select all nodes
 			return cli.Usagef("--node: must not be empty")
 		}
 		p, err := newPrinter(o.env, o.output)
@@ -147,8 +148,8 @@ func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 	return nil
 }
 
-// onNodes runs call for all nodes concurrently, and handles the results in node order. The line that call returns is printed only
-// in the table format, and may be empty.
+// onNodes runs the callback for all nodes concurrently, and handles the results in the order of the nodes. The callback may
+// return a line of text, which is printed only if the output format is a table.
 func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images []*musterv1.Image, line string, err error)) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentNodes)
@@ -302,7 +303,7 @@ func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 	return nil
 }
 
-// interruptible returns a reader that fails when ctx ends, even while in blocks.
+// interruptible wraps a reader. Reads from the result fail when ctx ends, even if the underlying reader is blocked.
 func interruptible(ctx context.Context, in io.Reader) io.ReadCloser {
 	r, w := io.Pipe()
 	go func() { // a read from a terminal can't be interrupted, so this may last until the process ends
@@ -313,7 +314,7 @@ func interruptible(ctx context.Context, in io.Reader) io.ReadCloser {
 	return r
 }
 
-// spool copies in to a temporary file, which disappears when it is closed.
+// spool copies all data from the reader to a temporary file. The file disappears when it is closed.
 func spool(in io.Reader) (*os.File, error) {
 	f, err := os.CreateTemp("", "muster-image-")
 	if err != nil {

@@ -93,7 +93,7 @@ func probeValue(p *musterv1.ProbeState) probeJSON {
 	}
 }
 
-// phase is one phase of a failover. took is nil if the phase was not reached.
+// phase is the name and duration of one phase of a failover. The duration is nil if the phase was not reached.
 type phase struct {
 	name string
 	took *durationpb.Duration
@@ -108,7 +108,7 @@ func phasesOf(f *musterv1.Failover) []phase {
 	}
 }
 
-// totalOf returns the total duration of the completed phases. ok is false if there are none.
+// totalOf returns the total duration of a failover's completed phases. ok is false if no phase has completed.
 func totalOf(f *musterv1.Failover) (total time.Duration, ok bool) {
 	for _, p := range phasesOf(f) {
 		if p.took != nil {

@@ -33,7 +33,7 @@ func (i *item) ref() string { return i.kind.singular + "/" + i.name }
 // id returns a key that is unique among the items of one kind.
 func (i *item) id() string {
 	id := i.namespace + "/" + i.name
-	if i.kind == probeKind { // probes have their pod's name, so add the container and the probe kind
+	if i.kind == probeKind { // all probes of a pod have the same name, so add the container and the probe kind
 		id += "/" + i.cells[1] + "/" + i.cells[2]
 	}
 	return id
@@ -58,18 +58,20 @@ type change struct {
 	what musterv1.ChangeType
 	// item is empty for a SYNCED event.
 	item item
-	// revision is the point from which the watch can resume, or 0 if it cannot.
+	// revision is the revision from which the watch can resume. It is 0 if the watch cannot be resumed.
 	revision int64
 }
 
-// objectType is a TYPE argument of a command: a kind declared in internal/kind, or one of the views in views.go.
+// objectType describes a TYPE argument of a command. It is either a kind that is declared in internal/kind, or one of the
+// read-only types in views.go.
 type objectType struct {
 	// title is the name in the API. singular and plural are the names on the command line.
 	title, singular, plural string
 	short                   []string
 	namespaced              bool
 	columns                 []kind.Column
-	// declared is nil for a view, which has listFunc and optionally watchFunc instead.
+	// declared is the kind's declaration in internal/kind. It is nil for the types in views.go, which instead set listFunc and
+	// optionally watchFunc.
 	declared  *kind.Kind
 	listFunc  func(context.Context, *client, query) ([]item, int64, error)
 	watchFunc func(context.Context, *client, query, int64) (func() (change, error), error)
@@ -81,7 +83,7 @@ var kinds = append(each(kind.All(), func(k *kind.Kind) *objectType {
 	}
 }), memberKind, probeKind, failoverKind)
 
-// The declared kinds that some commands treat specially.
+// These are the kinds from internal/kind that some commands treat specially.
 var (
 	podKind, deploymentKind         = typeOf(kind.Pod), typeOf(kind.Deployment)
 	serviceKind, endpointsKind      = typeOf(kind.Service), typeOf(kind.Endpoints)
@@ -97,12 +99,12 @@ func (k *objectType) supports(v kind.Verb) bool {
 	return k.declared != nil && k.declared.FullMethod(v) != "" || v == kind.Watch && k.watchFunc != nil
 }
 
-// call calls a standard method of a declared kind.
+// call calls a standard API method, such as Get or Update. The type must be declared in internal/kind.
 func (k *objectType) call(ctx context.Context, c *client, v kind.Verb, req kind.Request) (kind.Response, error) {
 	return k.declared.Call(ctx, c.conn, v, req)
 }
 
-// item wraps an object of a declared kind. A nil object gives an empty item.
+// item prepares an API object for printing. If the object is nil, it returns an empty item.
 func (k *objectType) item(object kind.Message) item {
 	if object == nil {
 		return item{kind: k}
@@ -143,7 +145,8 @@ func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int6
 	return items, revision, err
 }
 
-// watch starts a watch after revision, or with the existing objects if revision is 0. The returned function waits for a change.
+// watch starts watching the changes after the given revision. If the revision is 0, the watch first delivers the existing
+// objects. The returned function waits for the next change.
 func (k *objectType) watch(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 	if k.declared == nil {
 		next, err := k.watchFunc(ctx, c, q, revision)
@@ -165,7 +168,7 @@ func (k *objectType) watch(ctx context.Context, c *client, q query, revision int
 // allKinds are the types of "muster get all".
 var allKinds = []*objectType{podKind, serviceKind, deploymentKind}
 
-// unbuiltKinds maps the names of Kubernetes types that muster does not have yet to their plural.
+// unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.
 var unbuiltKinds = map[string]string{
 	"daemonsets": "daemonsets", "daemonset": "daemonsets", "ds": "daemonsets",
 	"statefulsets": "statefulsets", "statefulset": "statefulsets", "sts": "statefulsets",
@@ -241,7 +244,7 @@ func parseObjects(args []string) ([]objectName, error) {
 	return objects, nil
 }
 
-// find is like get, but returns a [notFoundError] for a missing object.
+// find fetches an object. If the object does not exist, it returns a [notFoundError].
 func (k *objectType) find(ctx context.Context, c *client, namespace, name string) (item, error) {
 	i, err := k.get(ctx, c, namespace, name)
 	return i, objectRef{k, namespace, name}.wrapNotFound(err)
@@ -267,7 +270,7 @@ func (e *notFoundError) Error() string {
 // GRPCStatus gives the error the code NotFound, like the API error that it replaces.
 func (e *notFoundError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
 
-// pages calls list for each page and returns the objects of all pages.
+// pages fetches each page of a list with the given function, and returns the objects of all pages.
 func pages[T any](list func(token string) (objects []T, next string, err error)) ([]T, error) {
 	var all []T
 	for token := ""; ; {

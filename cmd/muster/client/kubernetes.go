@@ -15,10 +15,11 @@ import (
 
 // This file converts API messages to their Kubernetes form, through internal/wire and internal/manifest.
 
-// unreadable replaces a message that cannot be converted exactly. Marshaling it fails unless it has an approximation.
+// unreadable is used in place of an API message that cannot be converted exactly to its Kubernetes form. MarshalJSON encodes the
+// approximation, and fails if the approximation is nil.
 type unreadable struct {
 	err error
-	// approximation is the object with defaults instead of its unknown enum values. It may be nil.
+	// approximation is a version of the object in which unknown enum values are replaced with defaults. It may be nil.
 	approximation manifest.JSON
 }
 
@@ -45,7 +46,7 @@ func kubernetesValue(k *kind.Kind, pb kind.Message) any {
 	return unreadable{err, value}
 }
 
-// clearUnknownEnums clears the enum fields of m and its nested messages that have a value unknown to this client.
+// clearUnknownEnums clears every enum field whose value this client does not know. It does so in m and in all nested messages.
 func clearUnknownEnums(m protoreflect.Message) {
 	for f, value := range m.Range {
 		switch v := value.Interface().(type) {
@@ -72,7 +73,7 @@ func terminatedValue(pb *musterv1.ContainerTerminated) any {
 	return manifest.EncodeTerminated(status.Containers[0].State.Terminated)
 }
 
-// each applies a function to every element of in and returns the results. It returns nil if in is empty.
+// each applies a function to every element of a slice and returns the results. It returns nil if the slice is empty.
 func each[T, U any](in []T, of func(T) U) []U {
 	var out []U
 	for _, x := range in {

@@ -160,7 +160,7 @@ func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {
 	}
 }
 
-// No cluster-wide kind has a manifest yet, so this test treats pods as one.
+// No cluster-wide kind can be used in a manifest yet, so this test pretends that pods are cluster-wide.
 func TestClusterWideObjectHasNoNamespace(t *testing.T) {
 	podKind.namespaced = false
 	defer func() { podKind.namespaced = true }()

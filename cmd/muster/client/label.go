@@ -200,7 +200,7 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 	if !same {
 		stored = *m.of(r.Object.GetMeta())
 	}
-	for _, ch := range changes { // the coordinator keeps keys that an agent or controller owns
+	for _, ch := range changes { // check the result: the coordinator ignores changes to keys that an agent or controller owns
 		v, ok := stored[ch.key]
 		if ok == !ch.remove && v == ch.value {
 			continue

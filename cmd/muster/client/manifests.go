@@ -95,7 +95,8 @@ func readAll(name string, r io.Reader) ([]byte, error) {
 	return text, nil
 }
 
-// decodeFiles decodes the manifests in order. If a file cannot be parsed, it prints the error, sets bad and continues.
+// decodeFiles decodes the manifests in order. If a file cannot be parsed, it prints the error and continues with the next file.
+// The result bad is then true.
 func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
 	sources, err := o.readSources(ctx, files)
 	if err != nil {
@@ -113,7 +114,8 @@ func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest
 	return found, bad, nil
 }
 
-// readManifests returns the valid objects of the manifests. It prints all warnings and field errors, and sets bad after an error.
+// readManifests returns the valid objects of the manifests. It prints all warnings and field errors. The result bad is true if it
+// has printed an error.
 func (o *options) readManifests(ctx context.Context, files []string, opts manifest.Options) (objects []object, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {
@@ -155,8 +157,9 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 	return objects, bad, nil
 }
 
-// readNames returns references to the objects of the manifests, even to invalid ones. It prints an error and sets bad if a
-// document has no usable name or, unless ignoreMissing is set, an unsupported kind.
+// readNames returns references to the objects in the manifests, including invalid objects. If a document has no usable name or
+// has an unsupported kind, it prints an error, and the result bad is true. If ignoreMissing is true, an unsupported kind does not
+// affect that result.
 func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []objectRef, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {

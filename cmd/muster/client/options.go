@@ -17,13 +17,13 @@ type options struct {
 
 	config    cli.ConfigFlags
 	namespace string
-	// namespaceGiven is true if the user passed -n. connect sets it when it fills in the default namespace.
+	// namespaceGiven is true if the user passed -n. The method connect sets this field when it fills in the default namespace.
 	namespaceGiven bool
 	allNamespaces  bool
 	selector       string
 	output         string
 	timeout        time.Duration
-	// printer prints in the format of -o. It is set before a command with that flag runs.
+	// printer prints in the format that -o selects. If a command has the -o flag, this field is set before the command runs.
 	printer *printer
 }
 
@@ -60,7 +60,7 @@ func (o *options) selectorFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&o.selector, "selector", "l", "", "comma-separated label selector: k=v, k!=v, k in (a,b), k notin (a,b), k, !k")
 }
 
-// outputFlag adds -o, and rejects other formats than the given ones before the command runs.
+// outputFlag adds the -o flag, which accepts only the given formats. The value is checked before the command runs.
 func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: "+strings.Join(formats, "|"))
 	check := cmd.PreRunE
@@ -105,7 +105,8 @@ func (o *options) checkSelection(verb string, objects []objectName, all bool) er
 	return nil
 }
 
-// targets returns the objects selected by name, selector or manifest. bad is true if it has printed an error about a manifest.
+// targets returns the objects that the user has selected by name, selector or manifest. The result bad is true if an error about
+// a manifest was printed.
 func (o *options) targets(
 	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
 ) (targets []objectRef, bad bool, err error) {

@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// maxForwarded limits the concurrent connections of one port-forward command, and maxForwardedPorts its ports.
+	// maxForwarded limits the number of concurrent connections of one port-forward command. maxForwardedPorts limits the number
+	// of its ports.
 	maxForwarded      = 100
 	maxForwardedPorts = 100
 	// forwardChunk is the maximum number of data bytes per message.
@@ -66,7 +67,7 @@ func forwardCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// portPair is a parsed [LOCAL:]REMOTE argument. remote is a number or a name. same is true if "LOCAL:" was omitted.
+// portPair is a parsed [LOCAL:]REMOTE argument. The remote port is a number or a name. The field same is true if "LOCAL:" was omitted.
 type portPair struct {
 	local  int // 0 picks a free port
 	same   bool
@@ -272,8 +273,8 @@ func (o *options) forward(ctx context.Context, c *client, target objectName, por
 	return context.Cause(running)
 }
 
-// listenOn listens on the same port of all hosts. It ignores a failure on ::1 if another address works, because many machines
-// have no IPv6.
+// listenOn listens on the same port at each of the given addresses. Many machines have no IPv6, so it ignores a failure on ::1 if
+// another address works.
 func listenOn(ctx context.Context, hosts []string, port int) (all []net.Listener, err error) {
 	var config net.ListenConfig
 	for _, h := range hosts {
@@ -394,7 +395,7 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 	return nil
 }
 
-// toPod copies from conn to the stream and forwards EOF. It returns only errors of conn.
+// toPod copies data from conn to the stream, and forwards EOF. It returns an error only if reading from conn fails.
 func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) error {
 	buf := make([]byte, forwardChunk)
 	for {

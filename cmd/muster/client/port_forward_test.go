@@ -19,7 +19,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// PortForwardPod on port 80 reads until EOF and then echoes the data. It refuses all other ports.
+// PortForwardPod simulates a server on port 80 that reads until EOF and then echoes the data. It refuses connections to all other ports.
 func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortForwardPodRequest, musterv1.PortForwardPodResponse]) error {
 	m, err := stream.Recv()
 	if err != nil {
@@ -76,7 +76,7 @@ func (p *syncBuffer) String() string {
 	return p.b.String()
 }
 
-// background runs a command until stop is called, which returns its exit status.
+// background starts a command in a goroutine. The returned function stops the command and returns its exit status.
 func (s *shell) background(args ...string) (stdout, stderr *syncBuffer, stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	stdout, stderr = &syncBuffer{}, &syncBuffer{}

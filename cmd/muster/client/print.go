@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// formats lists the output formats of "get". A format with "=…" takes an argument: a template, or a template's file name if the
-// format ends in "file".
+// formats lists the output formats of "muster get". A format with "=…" takes a template as its argument. If the format's name
+// ends in "file", the argument is the name of a file that contains the template.
 var formats = []string{
 	"table", "wide", "json", "yaml", "kyaml", "name", "jsonpath=…", "jsonpath-file=…", "jsonpath-as-json=…",
 	"go-template=…", "go-template-file=…", "template=…", "templatefile=…", "custom-columns=…", "custom-columns-file=…",
@@ -88,7 +88,7 @@ func newPrinter(env cli.Env, output string) (*printer, error) {
 // isTable reports whether the format prints objects as rows.
 func (p *printer) isTable() bool { return p.format == "table" || p.format == "wide" || p.custom != nil }
 
-// list prints the result of a list call. If bare is set, a single item is printed by itself instead of in a List.
+// list prints a list of items. If the argument bare is true and there is only one item, that item is not wrapped in a List.
 func (p *printer) list(items []item, revision int64, bare bool) error {
 	switch {
 	case p.isTable():
@@ -122,7 +122,7 @@ func listValue(values []any, revision int64) any {
 	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": values}
 }
 
-// one prints one item of a watch.
+// one prints a single item that a watch has delivered.
 func (p *printer) one(i item) error { return p.list([]item{i}, 0, true) }
 
 // value prints v as JSON, as YAML or through a template.
@@ -152,7 +152,7 @@ func (p *printer) value(v any) error {
 	return cli.Usagef("-o %s: this command does not support the format", p.format)
 }
 
-// tables prints a table for each run of items of the same kind.
+// tables prints the items as tables. It starts a new table whenever the kind changes.
 func (p *printer) tables(items []item) error {
 	n := slices.IndexFunc(items, func(i item) bool { return i.kind != items[0].kind })
 	if n < 0 {

@@ -120,10 +120,12 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	return nil
 }
 
-// anyHost allows any host in a probe. The usual restriction protects agents, and these probes run on the user's machine.
+// anyHost contains validation options that allow any host in a probe. Hosts are normally restricted to protect agents. That is
+// not needed here, because these probes run on the user's machine.
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
-// podWithDefaults returns the validated pod or Deployment template with defaults. For other kinds, it returns an empty pod.
+// podWithDefaults returns the object as a pod, after applying defaults and validating it. For a Deployment, the pod is built from
+// the template. For other kinds, it returns an empty pod.
 func (x object) podWithDefaults() (*spec.Pod, error) {
 	var pod *spec.Pod
 	var fieldErrs []spec.FieldError
@@ -220,7 +222,8 @@ type trialJSON struct {
 	*attemptJSON
 }
 
-// trialLines returns a function that prints one attempt. For a table, its first call also prints the header.
+// trialLines returns a function that prints one probe attempt. If the output is a table, the function also prints the header on
+// its first call.
 func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	if o.output == "json" {
 		enc := json.NewEncoder(o.env.Stdout)

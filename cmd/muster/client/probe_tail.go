@@ -51,10 +51,11 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 	})
 }
 
-// attemptWidths are fixed column widths for typical values, because a stream cannot be measured in advance.
+// attemptWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
 var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
 
-// attemptLines returns a function that prints one line per attempt. For a table, its first call also prints the header.
+// attemptLines returns a function that prints one line per probe attempt. If the output is a table, the function also prints the
+// header on its first call.
 func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) error {
 	if format == "json" {
 		enc := json.NewEncoder(out)
