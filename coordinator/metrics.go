@@ -40,7 +40,7 @@ func (r *run) registerMetrics() error {
 type metrics struct {
 	count  metric.Int64Counter
 	total  metric.Float64Histogram
-	phases []metric.Float64Histogram // in chronological order
+	phases []metric.Float64Histogram // one histogram per failover phase, in chronological order
 }
 
 func newMetrics(t *telemetry.Metrics) (*metrics, error) {

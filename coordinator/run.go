@@ -39,7 +39,7 @@ import (
 const (
 	// extendTimeout limits how long a graceful shutdown waits for agents to receive their extended leases.
 	extendTimeout = 3 * time.Second
-	// releaseTimeout limits how long a graceful shutdown tries to release the claim on an external etcd.
+	// releaseTimeout limits how long a graceful shutdown tries to release the active coordinator's lock in an external etcd.
 	releaseTimeout = time.Second
 	// reconnectTime is the time after which most agents of a large fleet have reconnected.
 	reconnectTime = time.Minute
@@ -48,16 +48,17 @@ const (
 // errInterrupted means that start-up ended early, because of a shutdown request or because a running component failed.
 var errInterrupted = errors.New("start-up was interrupted")
 
-// run owns the components of a coordinator from start-up to shutdown. Each step uses only the fields set by earlier steps.
+// run contains the components of a coordinator, from start-up to shutdown. Start-up consists of steps, and each step uses only
+// the fields that earlier steps have set.
 type run struct {
 	cfg   *Config
 	log   *slog.Logger
 	dir   *datadir.Dir
-	id    string // identifies this run in leases and elections
+	id    string // unique for each start of the coordinator; used in leases and elections
 	start time.Time
 
-	// group runs the components with the context named work. That context stays active after a shutdown request, until stop is
-	// called. The context named starting is derived from it, and is also canceled by a shutdown request.
+	// group runs the components with the context r.work. A shutdown request does not cancel r.work, but r.stop does. The context
+	// r.starting is canceled together with r.work, and also by a shutdown request.
 	group          *errgroup.Group
 	work, starting context.Context
 	stop           context.CancelFunc
@@ -73,7 +74,7 @@ type run struct {
 
 	apiListener, httpListener net.Listener
 	host                      string     // the advertised host
-	detectedIP                netip.Addr // valid if host was detected, not configured
+	detectedIP                netip.Addr // set only if the host was detected automatically
 	addresses                 datadir.Addresses
 	authority                 *trust.Authority
 	certificate               identity.Holder
@@ -150,7 +151,7 @@ func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
 	return r
 }
 
-// now reads the monotonic clock of this run. It never returns 0, which the components use for "never".
+// now reads the coordinator's monotonic clock. The result is always positive, because the components use 0 to mean "never".
 func (r *run) now() time.Duration { return time.Since(r.start) + time.Second }
 
 // spawn runs each function in a goroutine. The first error stops all components.
@@ -175,8 +176,8 @@ func (r *run) stopAndWait() error {
 	return r.group.Wait()
 }
 
-// startWorkers starts the background components and waits until their indexes are built. Otherwise the indexes would compete for
-// CPU time with thousands of reconnecting agents, and the leader would consider those agents late.
+// startWorkers starts the background components and waits until they have built their indexes. Without this wait, the indexing
+// would compete for CPU time with thousands of reconnecting agents. The leader would then consider those agents late.
 func (r *run) startWorkers() error {
 	if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })

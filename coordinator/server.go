@@ -23,21 +23,22 @@ const (
 	flowControlWindow = 1 << 20
 )
 
-// server serves the API and the agent sessions. Peers without a client certificate go to a separate gRPC server with tight
-// limits, because gRPC reads a whole message before the interceptors check permissions.
+// server serves the API and the agent sessions. A separate gRPC server with tight limits handles peers that have no client
+// certificate. The limits are needed because gRPC reads a whole message into memory before the interceptors check permissions.
 type server struct {
 	handshakes                     *dispatch.Handshakes
 	authenticated, unauthenticated *grpc.Server
 }
 
-// newServer builds both gRPC servers and calls register on each.
+// newServer builds the gRPC servers for authenticated and unauthenticated peers. It passes each server to the callback register.
 func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
-	// Limit the wait for a handshake, so that an agent reconnects well before its lease expires or its dial times out.
+	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
+	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(lease/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // one log rate limit per server, so unauthenticated peers cannot hide other denials
+		unary, streams := trust.Access(log) // each server limits its own log rate, so a flood on one cannot hide denials on the other
 		server := grpc.NewServer(append(options,
-			// Error mapping is the outermost interceptor, so it also covers the permission check.
+			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
 			grpc.ChainStreamInterceptor(api.StreamErrors(log), streams),
 			// There are thousands of mostly idle connections, so use a quarter of the default buffer size.
@@ -52,13 +53,14 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 		grpc.MaxRecvMsgSize(4<<20), grpc.MaxHeaderListSize(64<<10),
 		// Each watch and each port-forward connection uses one stream.
 		grpc.MaxConcurrentStreams(1000),
-		// With dynamic windows, gRPC sends a ping for each received message, which costs more than a lease renewal itself. The
-		// static windows are large enough for any agent response, and they limit unread data.
+		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each received message, and that ping costs
+		// more than a lease renewal. The static windows are large enough for any agent response, and they limit the amount of
+		// unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
-	// Unauthenticated peers only join or log in, which is one call of less than 2 KiB.
+	// Unauthenticated peers can only join the cluster or log in. Each of these needs one call of less than 2 KiB.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),

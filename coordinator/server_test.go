@@ -88,7 +88,7 @@ func dial(t *testing.T, address string, client *tls.Config) *grpc.ClientConn {
 	return conn
 }
 
-// Not parallel: it measures the memory of this process.
+// This test must not run in parallel, because it measures the memory of the whole process.
 func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 	address, authority := serveTest(t)
 	user, err := authority.IssueUser("ada", identity.RoleAdmin)
@@ -190,7 +190,8 @@ func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		silent = append(silent, tcp, secure)
-		// Connections are accepted in order, so after this call the server has also accepted the silent ones.
+		// The server accepts connections in order. Once this call succeeds, the server has therefore also accepted the silent
+		// connections.
 		conn := dial(t, address, identity.ClientTLS(authority.CA(), nil))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{}); err != nil {
 			t.Fatal(err)

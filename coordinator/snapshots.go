@@ -43,8 +43,8 @@ func (r *run) startSnapshots() error {
 	})
 }
 
-// checkSnapshotSpace fails if a snapshot of the given size in dir would use disk space that the store needs. A full disk would
-// stop the coordinator.
+// checkSnapshotSpace returns an error if writing a snapshot of the given size to dir would leave less than minFreeBytes free on
+// the store's disk. A full disk would stop the coordinator.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

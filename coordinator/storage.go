@@ -33,8 +33,8 @@ import (
 )
 
 const (
-	// minFreeBytes is the disk space that the embedded etcd needs to start: one 64 MB WAL segment and some data.
-	// With less, etcd may mistake its WAL for a corrupt one.
+	// minFreeBytes is the disk space that the embedded etcd needs to start. It covers one 64 MB WAL segment and some data. With
+	// less space, etcd may wrongly report its WAL as corrupt.
 	minFreeBytes = 80 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
@@ -42,8 +42,10 @@ const (
 
 func (r *run) etcdDir() string { return filepath.Join(r.dir.Path(), "etcd") }
 
-// prepareStore loads the encryption key for Secrets. It then checks the disk space for the embedded etcd, or claims the external etcd.
-// Claiming can take long, so it happens before the ports are open: clients are refused instead of left waiting.
+// prepareStore loads the encryption key for Secrets. With the embedded etcd, it then checks the disk space. With an external
+// etcd, it waits until this coordinator is the active one.
+//
+// That wait can be long, so prepareStore runs before the ports are opened. Clients then get a connection error instead of hanging.
 func (r *run) prepareStore() (err error) {
 	if r.cfg.Heap != nil {
 		r.cfg.Heap.BeginStartup(etcd.Size(r.etcdDir()))
@@ -84,13 +86,14 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
 	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
-	// Restart the clock for lease expiry, because another coordinator could acknowledge renewals until now.
+	// Another coordinator may have acknowledged lease renewals until this moment. Restart the clock, so that lease expiry is
+	// measured from now.
 	r.start = time.Now()
 	return err
 }
 
-// openStore starts the embedded etcd, unless an external one was claimed. It runs after listen, so that a port conflict is
-// reported before etcd writes to the log.
+// openStore starts the embedded etcd, unless the coordinator uses an external etcd. It runs after the ports are opened, so that a
+// port conflict is reported before etcd writes to the log.
 func (r *run) openStore() (err error) {
 	if r.claim != nil {
 		r.store = r.claim.Store()
@@ -160,7 +163,8 @@ func (r *run) loadRestoreState() (err error) {
 	return nil
 }
 
-// restoreNotice describes the remaining wait after a restore. It returns "" if there is none.
+// restoreNotice returns a message that says how much longer fenced pods must wait after a restore. It returns "" if they do not
+// have to wait.
 func (r *run) restoreNotice() string {
 	left, pending := r.restore.Pending(r.cache.View())
 	if !pending {
@@ -219,7 +223,7 @@ func boottime() time.Duration {
 const directoryIDFile = "directory.id"
 
 // directoryIdentity combines the directory's ID, the boot ID and the directory's location on disk. A copy of the directory must
-// have a different identity, because the directory lock does not exclude a coordinator that runs on the copy.
+// get a different identity. The copy has a separate lock, so a second coordinator can run on it at the same time.
 func directoryIdentity(dir, bootFile string) (string, error) {
 	boot, err := os.ReadFile(bootFile)
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a leader on an in-memory store, with nodes whose health the test controls.
+// world is a test fixture that runs a leader on an in-memory store. The test controls the health of its nodes.
 type world struct {
 	window *restored.Recovery
 	t      *testing.T
@@ -37,10 +37,11 @@ type world struct {
 	mu    sync.Mutex
 	dead  map[string]time.Duration // when each dead node stopped renewing
 	guard map[string]failover.GuardResult
-	// witnesses are members that report every node as silent. witnessAsked counts the requests by member and node.
+	// witnesses lists the gossip members that report every node as silent. witnessAsked counts how often each witness was asked
+	// about each node.
 	witnesses    []string
 	witnessAsked map[string]int
-	// hearing names a witness that reaches every node.
+	// hearing is the name of a witness that gets a response from the agent of every node.
 	hearing string
 	// guardAsked counts the checks by guard address.
 	guardAsked map[string]int
@@ -112,7 +113,7 @@ func (w *world) kill(node string) {
 	w.dead[node], w.guard[node] = w.now(), failover.GuardRefused
 }
 
-// leaderStore fails the test if a write lacks the leadership condition.
+// leaderStore is a store that fails the test if a write is not conditional on the leader's election record.
 type leaderStore struct {
 	store.Store
 	t *testing.T
@@ -177,7 +178,7 @@ func (l lagging) Watch(ctx context.Context, after int64) store.Watch {
 // lead runs test in a synctest bubble, with a running leader and the given number of nodes.
 func lead(t *testing.T, nodes int, test func(w *world)) { leadWithLag(t, nodes, 0, test) }
 
-// leadWithLag is like lead, but the leader's cache is behind by lag.
+// leadWithLag is like lead, but changes reach the leader's cache only after the given delay.
 func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
@@ -302,7 +303,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		if n := countPasses(time.Minute); n < 5 || n > 7 {
 			t.Errorf("%d passes per minute, want about 6", n)
 		}
-		time.Sleep(3 * time.Second) // stop between two periodic passes
+		time.Sleep(3 * time.Second) // continue at a time between two periodic passes
 		w.leader.wake.Notify()
 		if n := countPasses(100 * time.Millisecond); n != 1 {
 			t.Errorf("%d passes after a wakeup", n)
@@ -425,7 +426,7 @@ func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 		leader := New(w.leader.cfg, w.leader.deps)
 		leader.term, leader.leading = election.Term{Owner: "me", Revision: 1}, true
 		term, woke := leader.newTerm(t.Context()), w.now()
-		time.Sleep(2 * time.Second) // the loop gets no CPU time
+		time.Sleep(2 * time.Second) // simulate a leader loop that gets no CPU time
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
 		synctest.Wait()
 		term.pass(woke, 0, false)
@@ -766,7 +767,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		if w.leader.Frozen() == "" {
 			t.Fatal("the next term has forgotten that failover is frozen")
 		}
-		// Two losses do not trip the circuit breaker, so the pods of two nodes may have moved.
+		// The loss of the first two nodes does not freeze failover, so the pods of those two nodes may have moved.
 		left := map[string]bool{}
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {
@@ -792,7 +793,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 	})
 }
 
-// Other witnesses are chosen when members return to the gossip, as they do after an outage.
+// After an outage, nodes rejoin the gossip. The coordinator may then choose different witnesses for a silent node.
 func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 	lead(t, 5, func(w *world) {
 		w.mu.Lock()

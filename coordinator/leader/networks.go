@@ -10,16 +10,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cidrAllocation is a pod CIDR allocated in this term. It is reserved from the first write attempt, because a write with an
-// unknown outcome may still be applied, and the view may lag behind.
+// cidrAllocation is a pod CIDR that was allocated in this leadership term. The CIDR is reserved as soon as the leader first tries
+// to store it. This is necessary because a write with an unknown outcome may still be applied, and the cached view may be out of
+// date.
 type cidrAllocation struct {
 	cidr netip.Prefix
 	// revision is the revision of the stored record, or 0 until the write is confirmed.
 	revision int64
 }
 
-// allocatePodCIDRs gives a pod CIDR to each node of the pod network that lacks one. The view and t.podCIDRs together cover all
-// allocations: the view includes all writes of earlier terms, and those terms can no longer write.
+// allocatePodCIDRs gives a pod CIDR to each node that uses the pod network and has no CIDR yet.
+//
+// Every existing allocation is either in the view v or in t.podCIDRs. The view includes all writes of earlier leadership terms,
+// and the leaders of those terms can no longer write.
 func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
@@ -30,7 +33,8 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		known[n.Name] = n
 	}
 	for name, g := range t.podCIDRs {
-		// Release the reservation if the node was deleted, which makes a pending write fail, or if the view has caught up with the write.
+		// Release the reservation once the view includes the write. Also release it if the node was deleted, because a pending
+		// write for a deleted node fails.
 		if known[name] == nil || known[name].Network != nil || g.revision != 0 && g.revision <= v.Revision() {
 			delete(t.podCIDRs, name)
 		}

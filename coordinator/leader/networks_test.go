@@ -91,7 +91,8 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 // flaky is a store that drops or delays writes and loses responses.
 type flaky struct {
 	store.Store
-	// fate decides whether the next write is applied now or later, and which error the caller gets if it succeeds.
+	// fate decides what happens to the next write, which can be applied now, later or never. It also chooses the error that
+	// Commit returns, even if the write succeeds.
 	fate func() (now, later bool, answer error)
 	late []store.Txn
 }
@@ -111,7 +112,8 @@ func (f *flaky) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	return rev, err
 }
 
-// TestNoCIDRIsEverGivenTwice combines failed, unconfirmed and late writes with stale views, node churn and leader changes.
+// TestNoCIDRIsEverGivenTwice allocates CIDRs while writes fail, lose their responses or arrive late. In addition, views are
+// stale, nodes come and go, and the leader changes.
 func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	rapid.Check(t, func(rt *rapid.T) {
@@ -135,7 +137,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			return nil
 		}
-		// see checks the invariants against the store.
+		// The function see reads the current state of the store and checks the invariants.
 		see := func() {
 			if err := cache.Wait(ctx, views[len(views)-1].Revision()); err != nil {
 				rt.Fatal(err)

@@ -8,14 +8,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// nodeCache keeps the scheduler's view of each node between passes. Only changed nodes are rebuilt. The zero value is ready to use.
+// nodeCache caches the placement.Node of each node between passes of the leader loop. It rebuilds only the nodes that have
+// changed. The zero value is ready to use.
 type nodeCache struct {
 	index  *fleet.Index
 	byName map[string]placement.Node
 }
 
-// nodes returns the nodes for placement, ignoring the pods in leave. The caller may modify the elements, but not the slices and
-// maps that they refer to.
+// nodes returns all nodes as input for package placement. Pods in the list leave are omitted from their nodes. The caller may
+// modify the returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placement.Node {
 	if s.index != index {
 		s.index, s.byName = index, map[string]placement.Node{}
@@ -70,7 +71,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	return node
 }
 
-// boundPods converts the pods that occupy a node. It skips finished pods and the given exceptions.
+// boundPods converts the pods of a node for package placement. It skips finished pods and the pods in the set "without".
 func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []placement.Bound) {
 	for _, p := range pods {
 		if !finished(p) && !without[p.Key()] {

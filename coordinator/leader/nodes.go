@@ -17,22 +17,22 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// labelZone is the node label that names its failure domain.
+// labelZone is the label that contains a node's failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// checkGroup tracks the running node checks of a term and limits their rate.
+// checkGroup tracks the node checks that are in progress in a leadership term, and limits their rate.
 type checkGroup struct {
 	sync.WaitGroup
 	rate *rate.Limiter
 }
 
-// nodeCheck collects the check results for a node since it was last Ready. Leader.mu guards it.
+// nodeCheck collects the results of all checks of a node since the node was last Ready. It is protected by Leader.mu.
 type nodeCheck struct {
 	running   bool
 	last      time.Duration
 	guard     failover.GuardResult
 	witnesses map[string]failover.Witness
-	// responded is the number of witnesses that responded in the last completed check, or -1 before the first.
+	// responded is the number of witnesses that responded in the last completed check. It is -1 until the first check completes.
 	responded int
 }
 
@@ -102,7 +102,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	return in
 }
 
-// finished reports whether a pod has succeeded or failed under its current binding, so none of its processes will run again.
+// finished reports whether a pod has succeeded or failed under its current binding. The processes of such a pod never run again.
 func finished(p *fleet.Pod) bool {
 	h := p.Current()
 	return h != nil && h.Status.Phase.Final()
@@ -137,8 +137,8 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// checkNodes starts the checks in the plan and discards the results for all other nodes. If it hits the rate limit, the next pass
-// follows soon and continues with the remaining nodes.
+// checkNodes starts the node checks that the failover plan requests. For all other nodes, it discards the results of earlier
+// checks. If it reaches the rate limit, it schedules an early pass of the loop, which continues with the remaining nodes.
 func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	first := t.nextCheck
 	for i := range nodes {
@@ -161,8 +161,8 @@ func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	}
 }
 
-// startCheck contacts a node's guard and its witnesses in the background. It returns false instead if a check is running, the
-// last check is too recent, or the rate limit is reached.
+// startCheck contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
+// already being checked or was checked too recently, or if the rate limit is reached.
 func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool {
 	t.mu.Lock()
 	check := t.checks[n.Name]
@@ -178,7 +178,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	node := *n
 	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}}
 	frozen := t.plan.Frozen != ""
-	// While failover is frozen, many nodes need many witnesses. Skip the witnesses whose reports are still valid.
+	// While failover is frozen, many nodes are checked, each by many witnesses. To reduce the load, do not ask a witness again
+	// while its last report is still valid.
 	if frozen {
 		q.Round = int(now / failover.AnswerTTL)
 		for member, w := range check.witnesses {
@@ -208,7 +209,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 			t.mu.Lock()
 			check.responded = asked
 			if asked >= witnesses && !frozen {
-				// All chosen witnesses have responded. Drop older reports that the node is alive, which would only delay the verdict.
+				// All chosen witnesses have responded. Reports from earlier checks may still claim that the node is alive. Drop
+				// those reports, because they would only delay the verdict.
 				maps.DeleteFunc(check.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
 			}
 			t.mu.Unlock()
@@ -222,7 +224,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	return true
 }
 
-// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when the next fence wait ends.
+// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns the time at which it must run again,
+// which is no later than the next expiry of a sealed lease.
 func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string

@@ -27,7 +27,7 @@ func (w *world) delete(name string) {
 	time.Sleep(3 * time.Second)
 }
 
-// completeSeal completes the seal of a node's lease, with no remaining time.
+// completeSeal stores a node's lease as sealed and already expired.
 func (w *world) completeSeal(node string) {
 	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{
 		State: spec.LeaseSealed, Grantor: "me", Session: 1, TTL: 5 * time.Second,

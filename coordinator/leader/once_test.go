@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// neverPod binds the pod "job" with restartPolicy Never.
+// neverPod creates the pod "job" with restartPolicy Never, and waits until it is bound.
 func (w *world) neverPod(class spec.FailoverClass) *fleet.Pod {
 	w.pod("job", class)
 	p := w.getPod("job").Pod.Clone()

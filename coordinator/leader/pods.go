@@ -21,7 +21,8 @@ type candidate struct {
 	from     string
 }
 
-// reconcilePods completes deletions, releases stopped bindings and binds the pods that need a node. It returns when to run again.
+// reconcilePods completes the deletion of pods, removes the bindings of stopped pods, and binds the pods that need a node. It
+// returns the time at which it must run again.
 func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	var candidates []candidate
 	var over []*fleet.Pod
@@ -120,7 +121,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 	return extraTxn, false
 }
 
-// beginVoluntaryMove starts the move record for a pod that has stopped on request and now needs another node.
+// beginVoluntaryMove starts to record the move of a pod that was asked to stop. The pod has now stopped and needs another node.
 func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return

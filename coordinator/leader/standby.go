@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// After choosing standby nodes, the leader pauses for standbyPauseFactor times the time spent, and at least for standbyPause.
-// This limits the work to 5% of a CPU, even in a large fleet that changes constantly.
+// After the leader has chosen standby nodes, it pauses. The pause is standbyPauseFactor times as long as the choice took, and at
+// least standbyPause. This limits the work to 5% of a CPU, even in a large fleet that changes constantly.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20
@@ -27,8 +27,11 @@ func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
 	return l.standby[node]
 }
 
-// runStandby keeps StandbyImages up to date until ctx is canceled. It has its own goroutine, so that it cannot delay the leader
-// loop. The choice is not stored, because the next leader prefers the nodes that already have the images.
+// runStandby keeps StandbyImages up to date until ctx is canceled. It runs in a separate goroutine, so that it cannot delay the
+// leader loop.
+//
+// The chosen standby nodes are not stored. The next leader makes a similar choice anyway, because it prefers nodes that already
+// have the images.
 func (l *Leader) runStandby(ctx context.Context) {
 	var chosen map[groupKey]string
 	for seen := (&store.View{}); ctx.Err() == nil; {
@@ -65,7 +68,7 @@ func runsImages(v *store.View) bool {
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
-	l.deps.Fleet.Read(func(f *fleet.Index) { // only copy under the lock
+	l.deps.Fleet.Read(func(f *fleet.Index) { // this runs under the index's lock, so it only copies data
 		nodes, pods = l.dryRun.nodeCache.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
 		for i, p := range f.Pods {
 			pods[i] = *p
@@ -98,7 +101,8 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	return chosen
 }
 
-// groupKey identifies pods that share a standby node: those of one owner and template, or one bare pod.
+// groupKey identifies a group of pods that share a standby node. Pods with the same owner and template form one group. A pod
+// without an owner forms a group by itself.
 type groupKey struct{ uid, template string }
 
 type podGroup struct {
@@ -108,7 +112,8 @@ type podGroup struct {
 	newest *fleet.Pod
 }
 
-// groupPods groups the pods that run images. A pod counts once a container has started, so a misspelled image fails on one node only.
+// groupPods groups the pods that run images. It includes a pod only after one of its containers has started. As a result, standby
+// nodes never try to pull a misspelled image.
 func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	byKey := map[groupKey]*podGroup{}
 	for i := range pods {
@@ -139,7 +144,8 @@ func startedImage(s *spec.PodStatus) bool {
 	return slices.ContainsFunc(s.Containers, started) || slices.ContainsFunc(s.InitContainers, started)
 }
 
-// appendImages adds the images that a pod has started and may pull, without duplicates.
+// appendImages appends the images of a pod's started containers to the list. It skips duplicates and containers with the pull
+// policy Never.
 func appendImages(images []spec.StandbyImage, p *fleet.Pod) []spec.StandbyImage {
 	var secrets []spec.ConfigKey
 	for _, name := range p.Spec.ImagePullSecrets {

@@ -14,24 +14,25 @@ const (
 	stopMove   = "move"
 	stopTaint  = "taint"
 	stopDrain  = "drain"
-	// stopStuck is for pods that cannot start on their node.
+	// stopStuck is the reason for stopping a pod that cannot start on its node.
 	stopStuck = "cannot-start"
 )
 
-// Texts in the status of a pod with restartPolicy Never that the leader marks as Failed.
+// The leader puts these texts into the status when it marks a pod with restartPolicy Never as Failed.
 const (
 	reasonNodeLost = "NodeLost"
 	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
-// cleanupTxn returns the transaction that completes a pod's deletion or releases its stopped binding, or nil if there is nothing
-// to do. Only the agent's Stopped report ends a binding here. For bindings on lost nodes, see mayLeave.
+// cleanupTxn returns a transaction that completes a pod's deletion or removes the binding of a stopped pod. It returns nil if
+// there is nothing to do. It removes a binding only after the agent has reported the pod as Stopped. For bindings on lost nodes,
+// see mayLeave.
 func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
 	case p.Deleting() && (p.Binding == nil || p.Stopped()):
 		return new(removeTxn(p))
-	case p.Binding != nil && p.Stopped() && finished(p): // keep the binding of a finished pod, or it would run again elsewhere
+	case p.Binding != nil && p.Stopped() && finished(p): // keep the binding, or the finished pod would run again elsewhere
 		if p.Stop == nil {
 			return nil
 		}
@@ -60,8 +61,9 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// failTxn returns a transaction that marks a pod as Failed on behalf of its agent. The pod's processes must have exited. The
-// binding stays, as for every finished pod, and Stopped keeps it out of the node's assignments.
+// failTxn returns a transaction that marks a pod as Failed on behalf of its agent. The pod's processes must have exited. Like
+// every finished pod, the pod keeps its binding. The status has Stopped set, so the pod is no longer sent to the node as an
+// assignment.
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
@@ -73,7 +75,8 @@ func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	}
 }
 
-// keepOldBinding returns a write that records the pod's current binding as an old binding, because its processes may still be running.
+// keepOldBinding returns a write that records the pod's current binding as an old binding. The record shows that the pod's
+// processes may still be running on that node.
 func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// evictStuck stops pods that cannot start because their node is out of disk space, so that they are placed elsewhere.
+// evictStuck stops pods that cannot start because their node is out of disk space. The stopped pods are then placed on other nodes.
 func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
 	var reasons []string
@@ -34,7 +34,8 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 	}
 }
 
-// stuckReason returns why a pod cannot start on its node, as a phrase that follows the node's name. It returns "" if the pod should stay.
+// stuckReason returns the reason why a pod cannot start on its node, or "" if the pod should stay. The reason is a phrase about
+// the node, such as "can't start pods".
 func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	h := p.Current()
 	switch {
@@ -53,5 +54,6 @@ func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	return ""
 }
 
-// neverStarted reports whether the agent has reported that no container has started under the pod's current binding.
+// neverStarted reports whether the pod is known to have started no container under its current binding. It returns false until
+// the agent has sent a status.
 func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !finished(p) && !p.Started() }

@@ -12,9 +12,10 @@ import (
 // maxToleration caps tolerationSeconds, so that the conversion to a time.Duration cannot overflow.
 const maxToleration = 100 * 365 * 24 * time.Hour
 
-// evictTainted stops pods that do not, or no longer, tolerate a NoExecute taint of their node. They are then placed elsewhere.
-// tolerationSeconds counts from when this term first saw the pod on the tainted node. The result is when the next toleration
-// expires.
+// evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped
+// pods are then placed on other nodes. It returns the time at which the next toleration expires.
+//
+// The tolerationSeconds start when the leader first sees the pod on the tainted node in the current term.
 func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}
@@ -44,8 +45,8 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 	return recheck
 }
 
-// stopForTaint asks the agent to stop a pod because of a taint. Set keepOff if the pod tolerates the taint temporarily, because
-// placement could otherwise choose the same node again.
+// stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
+// A pod that tolerates the taint for a limited time needs this, because it could otherwise be placed on the same node again.
 func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
 	if _, err := t.commit(t.ctx, stopTxn(p, stopTaint)); t.writeFailed(err, "stop pod "+name.String()+" for a taint of its node") {
@@ -62,8 +63,8 @@ func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Tai
 
 func noExecute(t spec.Taint) bool { return t.Effect == spec.NoExecute }
 
-// tolerance returns the NoExecute taint that is tolerated for the shortest time, and that time. As in Kubernetes, the first
-// matching toleration applies to each taint.
+// tolerance finds the NoExecute taint that is tolerated for the shortest time. It returns the taint and how long it is tolerated.
+// As in Kubernetes, only the first toleration that matches a taint applies.
 func tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.Taint, left time.Duration, forever bool) {
 	left, forever = maxToleration, true
 	for _, has := range taints {

@@ -20,7 +20,7 @@ type termState struct {
 	*Leader
 	ctx          context.Context
 	sealers      map[string]*fence.Sealer
-	moves        map[int64]*failover.Move // moves in progress, by the new epoch
+	moves        map[int64]*failover.Move // moves in progress, keyed by the epoch of the new binding
 	leaving      map[spec.ObjectName]*failover.Move
 	recentMoves  []time.Duration // times of the rate-limited moves in the last second
 	checking     checkGroup
@@ -31,15 +31,18 @@ type termState struct {
 	nextCheck    int                       // index of the node that the next pass checks first
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the last view that was fully processed, or nil if work remains. due is when a timeout requires the next reconcile.
+	// reconciled is the last view that was fully processed, or nil if work remains. The field due is the time at which reconcile
+	// must run again, even if nothing changes.
 	reconciled  *store.View
 	due         time.Duration
 	deployments map[string]deploymentMemo // by Deployment UID
-	// restoring is true while leases from before a restore may still be valid. Only pods of class fast are bound or moved then.
+	// restoring is true after a restore from a snapshot, while older leases may still be valid. During that time, the leader
+	// binds and moves only pods of the failover class "fast".
 	restoring bool
 	// failed is true if a write of the current pass has failed.
 	failed bool
-	// taintedSince records, by epoch, when a pod was first seen on a node with a NoExecute taint that will evict it.
+	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to the time at which the pod was
+	// first seen on the tainted node.
 	taintedSince map[int64]time.Duration
 }
 
@@ -91,7 +94,8 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-wait.C:
 		case <-changed:
 			due = l.cfg.Now() + pause
-		// After a user request or a check result, skip minPause. The loop still uses at most half of a CPU.
+		// A user request or the result of a node check has arrived, so do not wait for minPause. The loop still uses at most half
+		// of a CPU.
 		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
@@ -105,11 +109,14 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	}
 }
 
-// pass runs one iteration of the loop and returns the deadline for the next. It always updates the verdicts, but reconciles only
-// if something has changed or is due. woke is when the loop woke up, and lag is how much later than planned that was.
+// pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
+// the nodes. It calls reconcile only if something has changed or a deadline has passed.
+//
+// The parameter woke is the time at which the loop woke up. The parameter lag is the delay of that wakeup.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Read the clock after the view, because the fence counts its wait from the moment at which a seal is seen.
+	// Get the view first, and then read the clock. The wait for a sealed lease starts when the leader sees the seal, so an
+	// earlier timestamp would shorten the wait.
 	now := t.cfg.Now()
 	lag += now - woke
 	t.index.Update(v)
@@ -129,7 +136,7 @@ func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	if idle && !notified && v == t.reconciled && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
-	// Wait until the view includes the leader's own writes. Otherwise it would create pods twice and overcommit nodes.
+	// Wait until the view includes the leader's own writes. Otherwise the leader would create pods twice and overcommit nodes.
 	if v.Revision() < t.lastWrite.Load() {
 		t.reconciled = nil
 		return now + minPause
@@ -166,8 +173,10 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 	t.trackMoves(now)
 }
 
-// afterRestore gives new epochs to the restored bindings that no agent has confirmed (see restored.Window.Rewrites), and ends the
-// restore window when its time is over. It returns when to run again, and whether to skip the rest of this pass.
+// afterRestore handles the waiting period after a restore from a snapshot. It gives new epochs to the restored bindings that no
+// agent has confirmed (see restored.Recovery.Rewrites). It also ends the waiting period when no time is left.
+//
+// It returns the time at which it must run again, and whether the caller must skip the rest of this pass.
 func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {

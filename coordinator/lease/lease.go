@@ -1,6 +1,8 @@
-// Package lease is the coordinator's side of node leases. A node may run fenced pods only while its lease is valid. The package
-// opens a lease for each session and acknowledges renewals in memory. When the leader seals a lease, it stops acknowledging and
-// stores how long the leader must wait before moving the pods. Before a graceful shutdown, it extends all leases (shutdown.go).
+// Package lease is the coordinator's side of node leases. A node may run fenced pods only while its lease is valid.
+//
+// The package opens a lease for each session, and acknowledges renewals without writing to the store. When the leader seals a
+// lease, the package stops acknowledging its renewals. It then stores how long the leader must wait before moving the pods.
+// Before a graceful shutdown, the package extends all leases (shutdown.go).
 //
 // The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
 package lease
@@ -31,14 +33,14 @@ var (
 
 // Config configures Leases.
 type Config struct {
-	// Grantor identifies this run of the coordinator. It must change with every restart.
+	// Grantor identifies this coordinator process. It must change with every restart.
 	Grantor string
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this is certainly the only active coordinator. Nil means that it always is. The function must not
-	// block, because Renew calls it under a node's lock.
+	// Certain reports whether this coordinator is certainly the only active one. A nil function counts as always true. The
+	// function must not block, because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
@@ -64,19 +66,22 @@ type Ack struct{ TTL time.Duration }
 
 // Activity summarizes a node's session and renewals for the leader.
 type Activity struct {
-	// Ago is the time since the node last opened or renewed its lease. Seen is false if it has done neither in this run.
+	// Ago is the time since the node last opened or renewed its lease. Seen is true if the node has opened or renewed its lease
+	// since this coordinator started.
 	Ago  time.Duration
 	Seen bool
 	// Connected is true while a session is open.
 	Connected bool
-	// Expired is true if every acknowledgement, including those of earlier runs, has expired even with the worst clock drift.
+	// Expired is true if all acknowledged renewals have expired, even with the worst clock drift. This includes renewals from
+	// before the coordinator restarted.
 	Expired bool
-	// RestartGrace is the rest of the downtime that the agent announced before a planned restart, or 0.
+	// RestartGrace is how much longer the agent may stay down for a planned restart that it announced. It is 0 if there is no
+	// such restart.
 	RestartGrace time.Duration
 }
 
-// slot is the lease state of one node. Its mutex orders renewals and seals, so that no renewal is acknowledged after a seal.
-// Never block while holding it.
+// slot is the lease state of one node. Its mutex serializes renewals and seals, so that no renewal is acknowledged after a seal.
+// Never block while holding the mutex.
 type slot struct {
 	mu              sync.Mutex
 	grantor         *fence.Grantor
@@ -84,10 +89,11 @@ type slot struct {
 	lastSeen        time.Duration
 	seen            bool
 	restartDeadline time.Duration
-	lower           *pendingWrite // the write that ends a shutdown extension, queued for lowerAll
+	lower           *pendingWrite // a write that restores the normal TTL, queued for lowerAll
 }
 
-// pendingWrite restores the normal TTL after a shutdown extension. It replaces the record at revision.
+// pendingWrite is a write that restores the normal TTL of a lease that was extended for a shutdown. The write succeeds only if
+// the stored lease still has the given revision.
 type pendingWrite struct {
 	rec      fence.Record
 	revision int64
@@ -107,7 +113,7 @@ type Leases struct {
 	extending bool // shutdown has begun, so newly opened leases are extended too
 }
 
-// New returns the Leases for a new run of the coordinator. The cache must be ready.
+// New returns the Leases for a coordinator that has just started. The cache must be ready.
 func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, error) {
 	if err := fence.CheckTTL(cfg.TTL); err != nil {
 		return nil, err
@@ -134,7 +140,8 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec converts a fence record to its stored form. Certainty stays zero, because only one coordinator is active at a time.
+// Spec converts a fence record to its stored form. It leaves the field Certainty at zero, because only one coordinator is active
+// at a time.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -143,7 +150,7 @@ func Spec(r fence.Record) *spec.NodeLease {
 	}
 }
 
-// slot returns the slot of a node. On first use, it creates the slot from the cached lease.
+// slot returns the in-memory lease state of a node. On first use, it creates that state from the cached lease.
 func (l *Leases) slot(node string) *slot {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -156,7 +163,7 @@ func (l *Leases) slot(node string) *slot {
 	return s
 }
 
-// reload updates the slot from the store, bypassing the cache.
+// reload updates the node's lease state s directly from the store, without using the cache.
 func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	rec, err := l.store.Get(ctx, key(node))
 	if errors.Is(err, store.ErrNotFound) {
@@ -178,7 +185,8 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	return nil
 }
 
-// Open stores an open lease for a new session, or returns why the session is rejected. The Hello counts as a renewal.
+// Open stores an open lease for a new session. It returns an error if the session is rejected. The agent's Hello message counts
+// as the first renewal.
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
@@ -228,7 +236,8 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	return nil
 }
 
-// write stores rec if the lease is still at revision. If the outcome is unknown, it reads the lease back to check for success.
+// write stores rec if the stored lease still has the given revision. If the outcome of the write is unknown, it reads the lease
+// again to find out whether the write succeeded.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
 	rev, err := l.store.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
 	if !errors.Is(err, store.ErrUnknown) {
@@ -241,8 +250,10 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal, or returns why the session must end. It does no I/O. synced is true once the agent has all its
-// assignments, and maxRemaining is the longest time that any of its fenced pods may still run.
+// Renew acknowledges a renewal. If it returns an error, the session must end. It does no I/O.
+//
+// The parameter synced is true once the agent has received all its assignments. The parameter maxRemaining is the longest time
+// for which any fenced pod on the node may still run.
 func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -268,7 +279,8 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 }
 
 // Revision returns the current revision of a session's lease record, or false if the session is over. Writes on behalf of a
-// session are conditional on it. The revision also changes when a shutdown extension begins or ends.
+// session use this revision as a condition. The revision also changes when the lease is extended for a shutdown, and when that
+// extension ends.
 func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -286,7 +298,7 @@ func (l *Leases) Closed(node string, session int64) {
 	}
 }
 
-// Bye records that an agent is shutting down and expects to be back within restart.
+// Bye records that an agent is shutting down. The parameter restart is the time within which the agent expects to be back.
 func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -309,8 +321,8 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// Run watches the stored leases until ctx is canceled. It completes the seals that the leader requests, and restores the normal
-// TTL after a shutdown extension.
+// Run watches the stored leases until ctx is canceled. When the leader asks to seal a lease, Run completes the seal. It also
+// restores the normal TTL of leases that were extended for a shutdown.
 func (l *Leases) Run(ctx context.Context) error {
 	var lowering sync.WaitGroup
 	defer lowering.Wait()
@@ -333,8 +345,9 @@ func (l *Leases) Run(ctx context.Context) error {
 	return nil
 }
 
-// observe processes a stored lease. If the leader has requested a seal, observe stops acknowledging renewals and writes the
-// remaining time, retrying on errors. It also completes seals for earlier runs of this coordinator.
+// observe processes a stored lease. If the leader has asked to seal the lease, observe stops acknowledging renewals and stores
+// how long the lease remains valid. It retries that write on errors. It also seals leases that were granted before this
+// coordinator restarted.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)
@@ -360,7 +373,7 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	}
 }
 
-// update writes rec and, on success, reports the write to the slot's grantor.
+// update stores rec. If the write succeeds, it informs the node's fence.Grantor.
 func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
 	written, err := l.write(ctx, node, rec, revision)
 	if err == nil {

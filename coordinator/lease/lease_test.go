@@ -16,7 +16,7 @@ import (
 
 const ttl = 10 * time.Second
 
-// faulty is a store whose next commits the test can intercept.
+// faulty is a store that lets the test intercept the next commits.
 type faulty struct {
 	store.Store
 	fail []func(commit func() (int64, error)) (int64, error)
@@ -32,7 +32,7 @@ func (f *faulty) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return next(commit)
 }
 
-// bench runs Leases in fake time.
+// bench is a test fixture that runs Leases with a fake clock.
 type bench struct {
 	*Leases
 	t     *testing.T

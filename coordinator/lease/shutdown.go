@@ -14,11 +14,11 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// ExtendForShutdown raises the TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
-// restart. It waits until each node has received the new TTL or ctx is canceled, and returns how many have. The caller must keep
-// serving renewals until then.
+// ExtendForShutdown raises the lease TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
+// restart. It waits until each node has received the new TTL, or until ctx is canceled. It returns the number of nodes that
+// received the new TTL. The caller must keep serving renewals during the call.
 //
-// A node that disconnects before it receives the extension keeps its old TTL, so that its failover is not delayed needlessly.
+// If a node disconnects before it receives the new TTL, it keeps its old TTL. A longer TTL would only delay its failover.
 func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	l.mu.Lock()
 	l.extending = true
@@ -58,7 +58,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	}
 }
 
-// extendOne stores the shutdown extension for a connected node, and reports whether it succeeded.
+// extendOne stores the longer shutdown TTL in the lease of a connected node, and reports whether it succeeded.
 func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
@@ -74,7 +74,7 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {
-			err = l.reload(ctx, node, s) // the lease was sealed, reopened or lowered concurrently
+			err = l.reload(ctx, node, s) // a concurrent write sealed or reopened the lease, or lowered its TTL
 		}
 		if err != nil {
 			l.log.Warn("cannot extend lease for shutdown", "node", node, "err", err)
@@ -84,7 +84,7 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 }
 
 // checkExtension reports whether a renewal was acknowledged with the extended TTL, and whether the session is closed. If the
-// session closed first, it reverts the extension.
+// session closed before such a renewal, checkExtension restores the old TTL.
 func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
 	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
@@ -103,7 +103,8 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	return acked, closed
 }
 
-// lowerAll writes the queued records that end a shutdown extension. If a write fails, the next renewal queues it again.
+// lowerAll performs the queued writes that lower extended leases to the normal TTL. If a write fails, the node's next renewal
+// queues that write again.
 func (l *Leases) lowerAll(ctx context.Context) {
 	for node, s := range l.allSlots() {
 		s.mu.Lock()

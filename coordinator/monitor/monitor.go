@@ -1,7 +1,8 @@
 // Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes.
 //
-// [Register] adds metrics about nodes, pods and Deployments, which are computed from the store's cache on each scrape. Healthy pods
-// are only counted, so the number of series depends on the number of nodes and Deployments. [Agents] lists the agents as scrape targets.
+// [Register] adds metrics about nodes, pods and Deployments. The metrics are computed from the store's cache on each scrape.
+// Healthy pods appear only in totals, so the number of series depends on the number of nodes and Deployments. [Agents] lists the
+// agents as scrape targets.
 package monitor
 
 import (
@@ -15,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// These limits on per-pod series keep a scrape small even if every pod is broken. The counts by state are always complete.
+// These constants limit the number of per-pod series, so that a scrape stays small even if every pod is broken. The totals per
+// state always include all pods.
 const (
 	maxUnhealthyPerState = 250
 	maxRestarted         = 1000
@@ -41,7 +43,7 @@ var help = telemetry.Help{
 // Register adds the metrics about the cluster's state to m.
 func Register(m *telemetry.Metrics, index *fleet.SharedIndex) error {
 	return m.Observe(help, func(report telemetry.Report) {
-		// The leader shares the index, so the lock is held only for copying.
+		// The leader also uses the index. To avoid blocking the leader, hold the lock only while copying.
 		var v *store.View
 		var nodes []fleet.Node
 		var pods []fleet.Pod

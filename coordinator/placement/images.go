@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// If at most maxPreranked nodes have a pod's images, a search ranks all of those nodes first. With more such nodes, the
-	// normal search order finds one quickly.
+	// maxPreranked is the limit for ranking nodes in advance. If at most this many nodes have a pod's images, a search first
+	// ranks all of those nodes. If more nodes have the images, the normal search order quickly finds such a node.
 	maxPreranked = 256
 )
 
@@ -31,7 +31,7 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	p.Images = slices.Compact(p.Images)
 }
 
-// noSpaceFor returns an image of the pod that recently did not fit on the node's disk, or "" if there is none.
+// noSpaceFor checks whether one of the pod's images recently did not fit on the node's disk. It returns that image, or "".
 func (n *node) noSpaceFor(p *Pod) string {
 	for _, image := range n.NoSpaceFor {
 		if slices.Contains(p.Images, image) {
@@ -41,9 +41,10 @@ func (n *node) noSpaceFor(p *Pod) string {
 	return ""
 }
 
-// imageIndex maps the images of the pods being placed to the nodes that store them.
+// imageIndex maps each image to the nodes that store it. It covers only the images of the pods that are being placed.
 type imageIndex struct {
-	// nodes contains the sorted node indexes for each image. It also caches intersections, keyed by the image names joined with spaces.
+	// nodes maps each image to the sorted indexes of the nodes that store it. It also caches the nodes that store a whole set of
+	// images. The key of such an entry is the image names, joined with spaces.
 	nodes map[string][]int32
 	// lowOnSpace marks the nodes where a pull recently failed on a full disk.
 	lowOnSpace []bool
@@ -97,7 +98,7 @@ type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is the load that pullPenalty pods would add.
+	// load is added to the load of a node that lacks an image. It equals the load of pullPenalty copies of the pod.
 	load int64
 }
 
@@ -132,8 +133,9 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that an unvisited node can have. If preferImages has already ranked the nodes with the
-// images, all remaining nodes have the penalty. This keeps a search for a rare image from visiting the whole fleet.
+// nextUnvisited returns the best rank that an unvisited node can have. If preferImages has already ranked the nodes that have the
+// images, then all remaining nodes lack an image, and the result includes the image penalty. Without this, a search for a rare
+// image would visit every node.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

@@ -11,7 +11,8 @@ import (
 
 // topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains maps each node index to its domain, or to none if the node lacks the label. size is the number of domains.
+	// domains maps each node index to the node's domain. A node without the label maps to the constant none. The field size is
+	// the number of domains.
 	domains []int32
 	size    int
 	// incomplete is true if some node lacks the label.
@@ -22,7 +23,7 @@ type topology struct {
 type counter struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// eligible marks, by node index, the nodes whose pods count. Nil means all nodes.
+	// eligible is indexed by node, and is true if the pods on that node are counted. If it is nil, the pods on all nodes are counted.
 	eligible []bool
 	// skipTerminating excludes pods that are being deleted.
 	skipTerminating bool
@@ -39,18 +40,19 @@ func (c *counter) add(node int32) {
 	c.total++
 }
 
-// term aggregates one affinity or anti-affinity term over all placed pods that have it. It affects the new pods that it matches.
+// term is the combined effect of all placed pods that have the same affinity or anti-affinity term. It applies to each new pod
+// that matches the term.
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// forbidden counts, per domain, the pods that have the term as required anti-affinity. It is nil if there are none.
+	// forbidden is the number of pods in each domain that use this term for required anti-affinity. It is nil if there are no such pods.
 	forbidden []int32
-	// weights sums, per domain, the weights of the pods that have the term as a preference. Anti-affinity weights are negative.
-	// It is nil if there are no such pods.
+	// weights is the total weight in each domain of the pods that use this term as a preference. Anti-affinity weights are
+	// negative. The slice is nil if there are no such pods.
 	weights []int64
 }
 
-// contribution is the amount that one placed pod adds to a term.
+// contribution describes how one placed pod changes the totals of an affinity or anti-affinity term.
 type contribution struct {
 	term     *term
 	required bool
@@ -94,22 +96,25 @@ type interPodState struct {
 
 // interPodRules contains the inter-pod rules that apply to the pods of one search.
 type interPodRules struct {
-	// antiAffinity has one counter per required anti-affinity term. matchingTerms are the terms of placed pods that match these pods.
+	// antiAffinity has one counter for each required anti-affinity term. matchingTerms lists the terms that belong to already
+	// placed pods and match the pods of this search.
 	antiAffinity  []*counter
 	matchingTerms []*term
-	// affinity has one counter per required affinity term. matchesSelf is true if these pods match all of those terms themselves.
+	// affinity has one counter for each required affinity term. matchesSelf is true if the pods of this search match all of their
+	// own required affinity terms.
 	affinity    []*counter
 	matchesSelf bool
-	// hard and soft are the topology spread constraints with DoNotSchedule and ScheduleAnyway.
+	// hard lists the topology spread constraints with DoNotSchedule. The field soft lists the constraints with ScheduleAnyway.
 	hard          []*spread
 	soft          []*spread
 	preferred     []preferredTerm
 	weightedTerms []*term // the matchingTerms that have weights
-	// Placing one of these pods updates the terms in contributions and the counters in counted.
+	// When a pod of this search is placed, the scheduler applies these contributions. It also increments each counter in the list
+	// "counted".
 	contributions []contribution
 	counted       []*counter
 	podSet        *podSet
-	// terms and counters are positions in the scheduler's lists. syncInterPodRules has processed all entries before them.
+	// These fields record how many of the scheduler's terms and counters syncInterPodRules has already processed.
 	terms, counters int
 }
 
@@ -123,7 +128,7 @@ type preferredTerm struct {
 type spread struct {
 	*counter
 	maxSkew int32
-	// domains marks the domains that have an eligible node, and size counts them.
+	// domains is true for each domain that has an eligible node. The field size is the number of such domains.
 	domains    []bool
 	size       int32
 	minPods    int32 // pods in the emptiest domain, set by updateSpreadMinima
@@ -192,7 +197,7 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf returns the contributions of a pod with the given namespace and affinity. Results are cached.
+// contributionsOf returns what a pod with the given namespace and affinity adds to the totals of its terms. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -218,7 +223,7 @@ func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contri
 	return out
 }
 
-// contributionOf returns the contribution for one term. A weight of 0 means required anti-affinity.
+// contributionOf returns what one pod adds to the totals of the term t. A weight of 0 means that t is a required anti-affinity term.
 func (f *scheduler) contributionOf(namespace string, t *spec.PodTerm, weight int64) contribution {
 	f.writer.b = f.writer.b[:0]
 	f.writer.text(namespace)
@@ -245,7 +250,7 @@ func matcher(ownNamespace string, t *spec.PodTerm) func(string, map[string]strin
 	}
 }
 
-// count initializes c from the pods placed so far and registers it for updates.
+// count initializes the counter c from the pods placed so far. It also registers c, so that later placements update it.
 func (f *scheduler) count(c *counter) *counter {
 	c.pods = make([]int32, c.topology.size)
 	for _, podSet := range f.podSets {
@@ -323,7 +328,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 		out.self = 1
 	}
 	out.domains = make([]bool, count.topology.size)
-	var labels []*topology // as in Kubernetes, a node needs the topology keys of all constraints of this kind
+	var labels []*topology // as in Kubernetes, a node needs the keys of all constraints with the same WhenUnsatisfiable
 	for i := range p.Spread {
 		if k := &p.Spread[i]; k.WhenUnsatisfiable == c.WhenUnsatisfiable {
 			labels = append(labels, f.topology(k.TopologyKey))
@@ -343,8 +348,8 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 	return out
 }
 
-// eligibleForSpread reports whether a node counts for a topology spread constraint of p. Only Ready nodes count. Otherwise a lost
-// zone would stay the emptiest domain and block the failover of its own pods.
+// eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
+// Otherwise a lost zone would remain the domain with the fewest pods, and maxSkew would keep its pods from moving to other zones.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready {
 		return false
@@ -390,7 +395,8 @@ func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	}
 }
 
-// filterInterPod returns the inter-pod rule that rejects a node, or the constant fits. Call updateSpreadMinima first.
+// filterInterPod checks a node against the inter-pod rules. It returns the reason for rejecting the node, or the constant "fits".
+// Call updateSpreadMinima first.
 func (s *interPodRules) filterInterPod(node int32) reason {
 	for _, c := range s.antiAffinity {
 		if d := c.topology.domains[node]; d != none && c.pods[d] > 0 {
@@ -432,7 +438,7 @@ func (s *interPodRules) satisfiesAffinity(node int32) bool {
 	return all || !some && s.matchesSelf
 }
 
-// updateSpreadMinima recomputes the pod count of the emptiest domain for each hard constraint.
+// updateSpreadMinima recomputes, for each DoNotSchedule constraint, the lowest number of pods in any domain.
 func (s *interPodRules) updateSpreadMinima() {
 	for _, c := range s.hard {
 		c.minPods = -1

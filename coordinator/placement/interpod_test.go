@@ -379,7 +379,8 @@ type placedPod struct {
 	leaving   bool
 }
 
-// violatedRule is a naive reference implementation of the rules as Kubernetes documents them. It returns why p cannot go to n, or "".
+// violatedRule is a naive reference implementation of the scheduling rules in the Kubernetes documentation. It returns the rule
+// that keeps pod p off node n, or "" if the pod fits.
 func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 	taints := n.Taints
 	if n.Cordoned {
@@ -688,7 +689,7 @@ func TestInterPodRulesMatchReference(t *testing.T) {
 	})
 }
 
-// bound applies the results, and returns the updated nodes and the unplaced pods.
+// bound adds the placed pods to their nodes. It returns the updated nodes and the pods that were not placed.
 func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod) {
 	at := map[string][]Bound{}
 	for i, r := range results {
@@ -738,7 +739,7 @@ func TestRepeatedPlacementConverges(t *testing.T) {
 	})
 }
 
-// benchNodes returns 5,000 nodes in five zones. Each runs 30 pods out of 300 Deployments.
+// benchNodes returns 5,000 nodes in five zones. Each node runs 30 pods. The pods belong to 300 Deployments in total.
 func benchNodes() []Node {
 	nodes := make([]Node, 5000)
 	for i := range nodes {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// node is a Node with its remaining capacity, which only shrinks during a round. The fields that a scan reads come first, for
-// cache locality.
+// node is a Node together with its remaining capacity. The capacity never grows during a round of placement. The fields that scan
+// reads are declared first, for better CPU cache locality.
 type node struct {
 	load       int64
 	free       spec.ResourceList
@@ -25,7 +25,7 @@ type node struct {
 // owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod reserves resources and host ports for a pod. owner is the index of the pod's owner, or none.
+// addPod reserves resources and host ports for a pod. The parameter owner is the index of the pod's owner, or the constant none.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
@@ -67,7 +67,8 @@ func (n *node) updateLoad() {
 	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
 }
 
-// share returns the fraction of the node's CPU or memory that a request takes, whichever is larger, in thousandths.
+// share computes which fraction of the node's CPU and which fraction of its memory a request takes. It returns the larger
+// fraction, in thousandths.
 func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	of := func(part, all int64) int64 {
 		if all <= 0 {
@@ -78,7 +79,8 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejection, or the constant fits.
+// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejecting the node, or the
+// constant "fits".
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:
@@ -107,8 +109,8 @@ func (n *node) filterStatic(p *Pod) reason {
 	return fits
 }
 
-// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. A pod that does not request a resource also fits
-// if that resource is overcommitted.
+// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks only the resources that the pod
+// requests, so the pod may fit even if another resource is overcommitted.
 func (n *node) filterResources(p *Pod) reason {
 	switch {
 	case p.ExcludeNode != "" && p.ExcludeNode == n.Name:
@@ -169,7 +171,7 @@ func (n *node) untolerated(p *Pod) *spec.Taint {
 type preference struct {
 	// softTaints counts the PreferNoSchedule taints that the pod does not tolerate.
 	softTaints int32
-	// weight sums the matching terms of the preferred node affinity.
+	// weight is the total weight of the preferred node affinity terms that the node matches.
 	weight int32
 }
 

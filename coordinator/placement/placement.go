@@ -18,7 +18,7 @@ type Need uint8
 
 // The node features that a pod may need.
 const (
-	// Images means that the node accepts containers with an image, which it either runs or ignores.
+	// Images means that the node accepts containers that specify an image. The node may either run the image or ignore it.
 	Images Need = 1 << iota
 	// Mounts means that containers get mount namespaces.
 	Mounts
@@ -26,9 +26,9 @@ const (
 	Root
 	// Privilege means that the node allows the settings that spec.PodSpec.Privilege reports.
 	Privilege
-	// ImageRoot means that containers with an image may run as root. It follows from either RunImages or Privilege.
+	// ImageRoot means that containers with an image may run as root. A node provides it if the node provides RunImages or Privilege.
 	ImageRoot
-	// RunImages means that the node runs images, which a container without a command needs.
+	// RunImages means that the node runs images instead of ignoring them. A container without a command needs such a node.
 	RunImages
 )
 
@@ -41,7 +41,8 @@ type Node struct {
 	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint
-	// LastChoice marks a flapping or recently quarantined node. It gets a pod only if no other node fits.
+	// LastChoice is true if the node has failed repeatedly or was recently quarantined. Such a node gets a pod only if no other
+	// node fits.
 	LastChoice bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
@@ -50,7 +51,8 @@ type Node struct {
 	// Images lists the node's stored images. NoSpaceFor lists the images that recently did not fit on its disk.
 	Images     []spec.NodeImage
 	NoSpaceFor []string
-	// AnyHostPath allows all hostPath volumes. Otherwise pods may mount only paths at or below HostPaths.
+	// If AnyHostPath is true, the node allows all hostPath volumes. Otherwise pods may mount only the directories in HostPaths
+	// and paths below them.
 	AnyHostPath bool
 	HostPaths   []string
 	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
@@ -85,7 +87,8 @@ type Pod struct {
 	Owner    string
 	Selector map[string]string
 	Needs    Need
-	// Privilege is the path of the first manifest field that needs Privilege or ImageRoot. It appears in explanations.
+	// Privilege is the path of the first manifest field that needs the node feature Privilege or ImageRoot. The path is used to
+	// explain why the pod does not fit.
 	Privilege string
 	// HostPaths lists the paths of the pod's hostPath volumes.
 	HostPaths   []string
@@ -98,9 +101,9 @@ type Pod struct {
 	// Images contains the sorted, normalized image references. NeverPull is true if any container has the pull policy Never.
 	Images    []string
 	NeverPull bool
-	// Moving is set for a pod that ran on another node, so a pull would prolong its downtime.
+	// Moving is true if the pod ran on another node before. An image pull would make the downtime of such a pod longer.
 	Moving bool
-	// ExcludeNode optionally names a node that the pod must not go to, usually the one that it is leaving.
+	// ExcludeNode is the name of a node on which the pod must not be placed, or "". Usually it is the node that the pod is leaving.
 	ExcludeNode string
 }
 
@@ -170,10 +173,11 @@ func Place(nodes []Node, pods []Pod) []Result {
 // Round places pods one at a time, so that the caller can skip some of them.
 type Round struct{ scheduler *scheduler }
 
-// NewRound prepares to place any of pods on nodes. Node names must be unique.
+// NewRound returns a Round that can place the given pods on the given nodes. Node names must be unique.
 func NewRound(nodes []Node, pods []Pod) *Round { return &Round{newScheduler(nodes, pods)} }
 
-// Place chooses a node for p and reserves its resources for the rest of the round. p must be one of the pods passed to NewRound.
+// Place chooses a node for p and reserves the pod's resources on that node for the rest of the round. The pod must have been
+// passed to NewRound.
 func (r *Round) Place(p *Pod) Result { return r.scheduler.place(p) }
 
 // Refusal explains why a pod does not fit on a node. Why is empty if the pod fits.

@@ -288,7 +288,7 @@ func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 	}
 }
 
-// placeNaively is a reference for Place that examines every node for every pod.
+// placeNaively is a reference implementation of Place. It examines every node for every pod.
 func placeNaively(nodes []Node, pods []Pod) []Result {
 	f := newScheduler(nodes, pods)
 	results := []Result{}
@@ -321,7 +321,7 @@ func placeNaively(nodes []Node, pods []Pod) []Result {
 	return results
 }
 
-// draw generates a small fleet and pods, some of which have the same shape.
+// draw generates a few random nodes and pods. Some of the pods have identical placement requirements.
 func draw(t *rapid.T) ([]Node, []Pod) {
 	amounts := func(most int64) spec.ResourceList {
 		return spec.ResourceList{MilliCPU: rapid.Int64Range(0, most).Draw(t, "cpu"), MemoryBytes: rapid.Int64Range(0, most).Draw(t, "memory")}

@@ -10,13 +10,14 @@ type rank struct {
 	index int32
 }
 
-// score measures how well a node matches a pod's preferences. Lower is better, and compare defines the priority of the fields.
+// score measures how well a node matches a pod's preferences. A lower score is better. The method compare defines the priority of
+// the fields.
 type score struct {
 	unusable   bool // the node lacks an image, and the pull policy is Never
 	pulls      bool // a moving pod would have to wait for an image pull
 	lastChoice bool
 	softTaints int32 // number of untolerated PreferNoSchedule taints
-	weight     int64 // negated sum of the matching preferred affinity weights
+	weight     int64 // total weight of the matching affinity preferences, times -1
 	skew       int64 // matching pods in the node's domains, for ScheduleAnyway constraints
 }
 
@@ -44,7 +45,7 @@ func (s *search) nodeScore(node int32, last bool) score {
 	return w
 }
 
-// usageOf returns the usage of a node for the pods of this search, including the image penalty.
+// usageOf returns the usage of a node, as it applies to the pods of this search. It adds a penalty if the node lacks one of their images.
 func (s *search) usageOf(n *node) usage {
 	if s.images.missingOn(n.index) {
 		return s.images.adjustUsage(n.usageFor(s.owner))

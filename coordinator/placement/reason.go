@@ -10,7 +10,7 @@ import (
 // reason identifies the filter that rejects a node.
 type reason int
 
-// The reasons, in the order in which the filters run. Lasting reasons come before temporary ones.
+// These are the reasons for rejecting a node, in the order in which the filters run. Long-term reasons come before temporary reasons.
 const (
 	fits reason = iota
 	notReady
@@ -80,7 +80,7 @@ func (r reason) nodeSpecific() bool {
 	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
 }
 
-// text describes the reason in a few words. n may be nil unless the reason is nodeSpecific.
+// text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
 func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == noPrivilege:

@@ -5,13 +5,14 @@ import (
 	"slices"
 )
 
-// This file finds the best node by a linear scan. A scan is needed if placing one pod can make a node better for the next.
+// This file finds the best node by a linear scan. A scan is needed if the placement of one pod can improve a node's rank for the
+// next pod.
 
 // scanState is the state that a search keeps between scans.
 type scanState struct {
 	// order contains the nodes that pass filterStatic. It is nil before the first scan.
 	*order
-	// bestNodeScore is the best nodeScore among those nodes.
+	// bestNodeScore is the best nodeScore among the nodes that pass filterStatic.
 	bestNodeScore score
 }
 
@@ -19,7 +20,8 @@ type scanState struct {
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages contains the sort key of each node, by node index. logged counts the entries of scheduler.log that have been applied.
+	// usages contains the sort key of each node, by node index. The field logged is the number of entries of scheduler.log that
+	// have been applied to this list.
 	usages []usage
 	logged int
 }
@@ -49,8 +51,9 @@ func (s *search) scans() bool {
 	return len(s.affinity)+len(s.hard)+len(s.soft)+len(s.preferred)+len(s.weightedTerms) > 0
 }
 
-// scan returns the best node, or none. It visits nodes in order of usage, so a later node wins only with a strictly better score.
-// It stops early if a node reaches scoreBound.
+// scan returns the index of the best node, or the constant none if no node fits. It visits the least used nodes first, so it
+// prefers a later node only if that node has a strictly better score. It stops early if a node has the best possible score (see
+// scoreBound).
 func (f *scheduler) scan(s *search, p *Pod) int {
 	f.updateOrder(s, p)
 	s.updateSpreadMinima()
@@ -81,7 +84,7 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}
 	f.all.update(f)
-	// Start from the shared order, and move the nodes that already run pods of this owner to the end.
+	// Start from the sorted list that all searches share. Nodes that already run pods of the same owner move to the end of the list.
 	o := &order{usageOf: s.usageOf, nodes: make([]int32, 0, len(f.nodes)), usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 	var behind []int32
 	for _, i := range f.all.nodes {
@@ -110,7 +113,8 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 // noDomainSkew is the skew of a node without the topology label. It exceeds every real skew.
 const noDomainSkew = 1 << 40
 
-// scoreBound returns a score that no node can beat. It assumes the best domain for each preference, even if no node is in all of them.
+// scoreBound returns a score that is at least as good as the score of every node. It assumes the best domain for each preference,
+// even if no single node is in all of those domains.
 func (s *search) scoreBound() score {
 	w := s.bestNodeScore
 	for i := range s.preferred {
@@ -140,7 +144,8 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight returns the highest weight that any node gets, given the best weight of any domain. Nodes without the label get 0.
+// maxWeight returns the highest weight of any node. The parameter best is the highest weight of any domain. A node without the
+// topology label has the weight 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)

@@ -8,13 +8,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// none is the index for no owner, no domain or no node.
+// none is a special index, which means that there is no owner, domain or node.
 const none = -1
 
 // scheduler is the state of one round of placement.
 type scheduler struct {
 	nodes    []*node
-	owners   map[string]int32 // index of each owner of the pods to place, by UID
+	owners   map[string]int32 // maps the UID of each owner of the pods being placed to an index
 	shapes   map[string]*search
 	rankings map[string]*ranking // keyed by tolerations and preferred node affinity
 	placed   int
@@ -22,13 +22,14 @@ type scheduler struct {
 	all      *order  // all nodes by usage, ignoring owners; nil before the first scan
 	writer   keyWriter
 	images   imageIndex
-	// anySoftTaint is true if any node has a PreferNoSchedule taint. anyLastChoice is true if any node is a last choice.
+	// anySoftTaint is true if any node has a PreferNoSchedule taint. anyLastChoice is true if any node has LastChoice set.
 	anySoftTaint, anyLastChoice bool
 	interPodState
 }
 
-// ranking is a snapshot of the schedulable nodes, best first and ignoring owners. New searches share it as their starting point.
-// The field "at" is the number of pods that were placed before the snapshot.
+// ranking is a snapshot of the schedulable nodes, sorted with the best node first. The order ignores the owners of pods, so that
+// new searches can share the snapshot as their starting point. The field "at" is the number of pods that were placed before the
+// snapshot.
 type ranking struct {
 	ranks []rank
 	at    int
@@ -37,12 +38,13 @@ type ranking struct {
 	toleratesCordon bool
 }
 
-// rankingTTL is the number of placed pods after which a new search rebuilds the shared ranking.
+// rankingTTL limits the age of a shared ranking. Once this many more pods have been placed, the next new search rebuilds the ranking.
 const rankingTTL = 64
 
-// search is a lazily updated priority queue of nodes, shared by all pods of one shape (see keyWriter.shape). Placing pods only
-// makes ranks worse. So if the best queued rank is still current, that node is the best of all. A node that did not fit is never
-// tried again.
+// search is a priority queue of nodes. All pods with the same placement requirements share one search (see keyWriter.shape).
+//
+// The queued ranks are updated lazily. This works because a node's rank can only get worse when pods are placed. If the rank at
+// the head of the queue is still up to date, no other node can be better. A node that did not fit is never tried again.
 type search struct {
 	owner        int32
 	preferences  []preference
@@ -90,7 +92,7 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	return f
 }
 
-// owner returns the index of an owner, or none if no pod of this round has that owner.
+// owner returns the index of the owner with the given UID. It returns the constant none if no pod of this round has that owner.
 func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
@@ -101,7 +103,7 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the shared ranking from which a search for pods like p starts.
+// rankingFor returns the shared ranking that is the starting point of a search for p.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -133,7 +135,7 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the search for pods with the same shape as p, and creates it on first use.
+// search returns the search for all pods with the same placement requirements as p. It creates the search on first use.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -149,8 +151,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a node rejects a pod, or the constant fits. A rejection stays valid for the rest of the round,
-// unless it comes from Pod.ExcludeNode or the search scans.
+// filter returns the reason why a pod does not fit on a node, or the constant "fits". Normally a rejected node stays rejected for
+// the rest of the round. The exceptions are rejections by Pod.ExcludeNode, and searches that use scan.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -183,9 +185,9 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInIndex returns the best node from the search's priority queue, or none.
+// findInIndex returns the index of the best node in the search's priority queue, or the constant none if no node fits.
 func (f *scheduler) findInIndex(s *search, p *Pod) int {
-	var left []rank // nodes that only this pod excludes, which return to the queue afterwards
+	var left []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
 	best := none
 	for best == none {
 		r, ok := s.pop()
@@ -211,7 +213,7 @@ func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	return best
 }
 
-// explain summarizes why a pod fits on no node. The text is cached per shape until another pod is placed.
+// explain summarizes why a pod does not fit on any node. The text is cached in the search until another pod is placed.
 func (f *scheduler) explain(s *search, p *Pod) string {
 	if s.explainedAt != f.placed {
 		s.explanations, s.explainedAt = map[string]string{}, f.placed
@@ -256,7 +258,7 @@ func (s *search) pop() (rank, bool) {
 	}
 }
 
-// push adds a rank to the heap. container/heap would allocate for each element.
+// push adds a rank to the heap. It does not use container/heap, because that package would allocate memory for each element.
 func (s *search) push(r rank) {
 	s.visited = append(s.visited, r)
 	for i := len(s.visited) - 1; i > 0; {

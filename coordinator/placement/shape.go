@@ -155,8 +155,8 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 	}
 }
 
-// shape writes every field that affects a pod's placement, except ExcludeNode. Pods with the same shape share a search. The
-// namespace and labels are included only if inter-pod rules are in use.
+// shape writes every field that affects a pod's placement, except ExcludeNode. Pods with the same resulting key share a search.
+// The namespace and labels are included only if interPod is true.
 func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)

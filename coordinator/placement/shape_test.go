@@ -72,7 +72,7 @@ func TestShapeCoversAllRelevantFields(t *testing.T) {
 	var w keyWriter
 	w.shape(&p, true)
 	same := string(w.b)
-	// These fields are deliberately not part of the shape.
+	// keyWriter.shape deliberately leaves these fields out of the key.
 	free := map[string]bool{".Name.Name": true, ".ExcludeNode": true, ".Tolerations[0].Seconds": true}
 	seen, last := 0, ""
 	vary("", reflect.ValueOf(&p).Elem(), func(path string) {

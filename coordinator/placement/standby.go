@@ -13,15 +13,19 @@ type Group struct {
 	Pod Pod
 	// Nodes lists the nodes that run pods of the group.
 	Nodes []string
-	// Standby is the previous result for this group, if any.
+	// Standby is the standby node that was previously chosen for this group, if any.
 	Standby string
 }
 
-// Standbys returns, for each group, a node that should pull the group's images ahead of a failover, or "" if there is none. The
-// node must run images, fit the pod, and have no pod of the group. Inter-pod rules are ignored, because they depend on which node
-// is lost. Each node gets at most spec.MaxStandbyImages images.
+// Standbys chooses a standby node for each group. That node should pull the group's images ahead of a failover. The result for a
+// group is "" if no node is suitable.
 //
-// Among equally preferred nodes, those that already have the images come first, and the previous standby wins a tie.
+// A suitable node can run images, has room for the pod, passes the pod's filters, and does not run a pod of the group yet.
+// Inter-pod rules are ignored, because their effect depends on which node is lost. Each node gets at most spec.MaxStandbyImages
+// images.
+//
+// If several nodes match the pod's preferences equally well, a node that already has the images is chosen. If there is still a
+// tie, the previous standby node is chosen.
 func Standbys(nodes []Node, groups []Group) []string {
 	pods := make([]Pod, len(groups))
 	for i := range groups {
@@ -86,8 +90,9 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields first the nodes that have the images, and then all nodes. In both lists the previous standby comes first. The
-// rest starts at a hash of the images, so groups with the same images share a node and other groups are spread over the fleet.
+// candidates first yields the nodes that have the images, and then yields all nodes. In both lists, the previous standby node
+// comes first. A hash of the image names decides at which position each list continues. As a result, groups with the same images
+// share a node, and other groups are spread over the fleet.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

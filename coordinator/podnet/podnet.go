@@ -13,7 +13,7 @@ const (
 	Bits = 24
 	// Default is the default pool, which is enough for 256 nodes.
 	Default = "10.77.0.0/16"
-	// minBits limits the pool to 65,536 nodes.
+	// minBits is the shortest prefix length of a pool. Such a pool is enough for 65,536 nodes.
 	minBits = 8
 )
 
@@ -58,8 +58,8 @@ type Allocation struct {
 	CIDR netip.Prefix
 }
 
-// Decide allocates the lowest free CIDRs to the nodes that need one, in name order. If the pool runs out, shortage is a message
-// for the user.
+// Decide allocates the lowest free CIDRs to the nodes that need a CIDR, in the order of the node names. If the pool has too few
+// free CIDRs, the result shortage contains a message for the user.
 func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // used ranges larger than a /24
@@ -102,7 +102,7 @@ func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage s
 	return allocated, shortage
 }
 
-// next returns the /24 after p. It cannot overflow, because the highest addresses are reserved.
+// next returns the /24 after p. The address cannot overflow, because a valid pool never includes the highest IPv4 addresses.
 func next(p netip.Prefix) netip.Prefix {
 	b := p.Addr().As4()
 	for i := 2; i >= 0; i-- {

@@ -19,7 +19,8 @@ import (
 const (
 	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
-	// minGarbage is the minimum number of removed pods that makes compacting the sorted list worthwhile.
+	// minGarbage is a threshold for cleaning up the sorted list of pods. With fewer removed pods than this, the cleanup is not
+	// worth its cost.
 	minGarbage = 1000
 )
 
@@ -82,22 +83,23 @@ type pod struct {
 	epoch int64
 	// gone is true once the pod was removed from the table.
 	gone bool
-	// probes is sorted by container and kind. It is never reallocated, because handles point into it.
+	// probes is sorted by container and kind. The slice is never reallocated, because Handle values point to its elements.
 	probes []entry
 }
 
-// entry is the state of one probe. The fields that every result touches come first and do not require loading the pod. With
-// hundreds of thousands of probes, cache misses are the main cost of a result.
+// entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
+// result. The fields that are needed for every result are therefore declared first, and the pod struct does not have to be read.
 type entry struct {
 	// epoch is a copy of the pod's epoch, or noEpoch after the pod was removed.
 	epoch int64
-	// received is when the latest attempt arrived, relative to Table.created. n counts all attempts.
+	// received is the time at which the latest attempt arrived, relative to Table.created. The field n is the total number of attempts.
 	received time.Duration
 	n        int
 	run      int32
 	kind     spec.ProbeKind
 	verdict  spec.Result
-	// texts contains the strings of the attempts in ring. It is allocated lazily, because only a change of verdict carries strings.
+	// texts contains the strings that belong to the attempts in the ring buffer. It is allocated on first use, because agents
+	// send strings only when a verdict changes.
 	texts              *[RingSize]text
 	ring               [RingSize]sample
 	pod                *pod
@@ -107,7 +109,7 @@ type entry struct {
 	errored            string
 }
 
-// noEpoch is the epoch of a removed probe. It invalidates all handles of that probe.
+// noEpoch is the epoch of a removed probe. It makes every Handle of that probe invalid.
 const noEpoch = -1
 
 func (e *entry) id() spec.ProbeID {
@@ -125,7 +127,8 @@ func (e *entry) row() Row {
 	}
 }
 
-// sample is a compact form of an attempt, without strings. Durations are in µs. cpu and lag are offset by 1, so that 0 means unknown.
+// sample is a compact form of an attempt, without strings. Durations are in µs. The fields cpu and lag store the real value plus
+// 1, so that 0 can mean unknown.
 type sample struct {
 	start              int64 // ns since 1970
 	duration, cpu, lag uint32
@@ -198,7 +201,8 @@ func (e *entry) rowWithLast() Row {
 	return r
 }
 
-// Handle refers directly to one probe under one epoch, which avoids a lookup for each result. The zero Handle refers to nothing.
+// Handle is a direct reference to one probe, valid for one epoch of its pod. It saves a table lookup for each result. The zero
+// Handle does not refer to any probe.
 type Handle struct {
 	e     *entry
 	epoch int64
@@ -219,8 +223,8 @@ type Table struct {
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
-	// order contains the sorted pods. unsorted contains the pods added since the last sort. garbage counts the removed pods in
-	// both lists.
+	// order is the sorted list of pods. The list unsorted contains the pods that were added since the last sort. The field
+	// garbage is the number of removed pods that are still in these two lists.
 	order, unsorted []*pod
 	garbage         int
 	// verdicts counts the probes by verdict.
@@ -246,8 +250,9 @@ func (t *Table) find(id spec.ProbeID) *entry {
 	return nil
 }
 
-// Declare sets the probes of a pod that is bound to node at epoch. Repeating a declaration keeps the probes' state, and any
-// change resets it. Declarations for an older epoch are ignored. Declare sorts probes in place.
+// Declare sets the probes of a pod that is bound to the given node with the given epoch. If the declaration equals the previous
+// one, the probes keep their state. Otherwise their state is reset. Declarations for an older epoch are ignored. Declare sorts
+// the caller's slice in place.
 func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int64, probes []spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -337,15 +342,15 @@ func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	}
 }
 
-// Handle returns the handle of a probe. Updates through it are ignored unless the probe is declared for k.Epoch.
+// Handle returns a direct reference to a probe. Updates through the reference take effect only if the probe is declared for k.Epoch.
 func (t *Table) Handle(k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return Handle{t.find(k.ProbeID), k.Epoch}
 }
 
-// Observe records attempts, which must be in order for each probe. It does not change verdicts. It copies each attempt, so the
-// iterator may reuse the value.
+// Observe records probe attempts. The attempts of each probe must be in chronological order. Observe does not change verdicts. It
+// copies each attempt, so the iterator may reuse the value.
 func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -415,8 +420,8 @@ func (t *Table) Count(r spec.Result) int {
 // List returns the matching rows, sorted by namespace, pod name, pod UID, container and kind.
 func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
 
-// Page returns up to n matching rows in the order of List, or all if n is negative. noLater reports whether a row belongs to an
-// earlier page. It is nil for the first page.
+// Page returns up to n matching rows, in the same order as List. If n is negative, there is no limit. The callback noLater
+// reports whether a row belongs to an earlier page. Pass nil for the first page.
 func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -497,16 +502,18 @@ func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	return out
 }
 
-// Subscription delivers changed rows to one watcher. Repeated changes of a row are merged, so the backlog is limited by the
-// number of rows and a slow watcher is never dropped.
+// Subscription delivers changed rows to one watcher. It merges repeated changes of the same row, so the backlog cannot exceed the
+// number of rows. A slow watcher therefore never has to be disconnected.
 type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
-	// delivered contains the rows that the watcher knows. changed contains the rows with pending changes, and order is their queue.
+	// delivered is the set of rows that the watcher has received. The set "changed" contains the rows with undelivered changes.
+	// The slice "order" queues those rows for delivery.
 	delivered, changed map[*entry]bool
 	order              []*entry
-	// initial counts the queued rows that belong to the initial list. skipped counts the queued rows that no longer need delivery.
+	// initial is the number of queued rows that belong to the initial list. The field skipped is the number of queued rows that
+	// no longer need to be delivered.
 	initial, skipped int
 }
 
@@ -570,7 +577,8 @@ func (s *Subscription) Close() {
 	delete(s.t.subs, s)
 }
 
-// drop unqueues a row that was removed before its first delivery, so that a stalled watcher does not accumulate removed rows.
+// drop cancels the delivery of a row that was removed before the watcher ever received it. Otherwise removed rows would pile up
+// in the queue of a stalled watcher.
 func (s *Subscription) drop(e *entry) {
 	if !s.changed[e] {
 		return
@@ -609,8 +617,10 @@ func (t *Table) notify(e *entry) {
 	}
 }
 
-// Declared returns the initial states of a pod's probes, which apply until its agent reports. Verdicts are inferred from the last
-// status, which may be nil: a ready container has passed all its probes, and a started container all except readiness.
+// Declared returns the initial states of a pod's probes. These states apply until the pod's agent reports the real states.
+//
+// The verdicts are inferred from the last reported status, which may be nil. A ready container has passed all its probes. A
+// started container has passed its startup and liveness probes.
 func Declared(p *spec.Pod, reported *spec.ReportedStatus, now time.Time) []spec.ProbeState {
 	all := p.Spec.AllContainers()
 	out := make([]spec.ProbeState, 0, len(all)*len(spec.ProbeKinds))

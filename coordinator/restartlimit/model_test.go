@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// container is the actual state of a pod, with the permit that its agent has received.
+// container simulates the actual state of a pod, including the restart permit that its agent has received.
 type container struct {
 	Pod
 	failing   bool
@@ -32,7 +32,7 @@ type link struct {
 	spoken  map[Key]spec.RestartReport
 }
 
-// fleet is a coordinator, agents, and the network between them.
+// fleet simulates a coordinator, its agents, and the network between them.
 type fleet struct {
 	now      time.Duration
 	settings spec.RestartLimit
@@ -127,7 +127,8 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// While the report is in transit, Ago contains the absolute time of the restart.
+		// Ago first contains the absolute time of the restart, so that unchanged reports compare equal. It is converted before
+		// the report is sent.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
@@ -150,7 +151,8 @@ func (f *fleet) act(c *container) {
 	f.sendReports(c.Node)
 }
 
-// deliver delivers the oldest message in one direction. It returns false if there is none.
+// deliver delivers the oldest message to the agent if down is true, and otherwise the oldest message from the agent. It returns
+// false if no message is waiting.
 func (f *fleet) deliver(node string, down bool) bool {
 	l := f.links[node]
 	switch {
@@ -192,7 +194,7 @@ func (f *fleet) settle() {
 	}
 }
 
-// restartedSince counts the pods that were restarted after since.
+// restartedSince counts the pods that were restarted after the given time.
 func (f *fleet) restartedSince(since time.Duration) int {
 	pods := map[string]bool{}
 	for _, r := range f.restarts {
@@ -212,7 +214,7 @@ func (f *fleet) randomStep(t *rapid.T) {
 	case 1, 2:
 		f.connect(node)
 	case 3:
-		f.cut(node) // the agent restarts, which keeps its restart history but not its permits
+		f.cut(node) // simulate an agent restart: the agent remembers past pod restarts, but loses its permits
 		for _, c := range f.pods {
 			if c.Node == node {
 				c.allowed, c.version = false, 0

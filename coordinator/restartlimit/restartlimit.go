@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long an agent may take to confirm a revocation before the permit of another pod is revoked as well.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that a permit is revoked. After that time, the Limiter also
+// revokes the permit of another pod.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -22,7 +23,8 @@ type Key struct {
 type Pod struct {
 	Key
 	Node string
-	// Fresh is true if the pod was bound after this coordinator started, so it cannot have a permit from an earlier one.
+	// Fresh is true if the pod was bound after this coordinator started. Such a pod cannot have a restart permit from an earlier
+	// coordinator.
 	Fresh bool
 }
 
@@ -30,13 +32,14 @@ type Pod struct {
 type Decision struct {
 	// Limiting is true while restarts are deferred because more than Max pods have failed.
 	Limiting bool
-	// Since is when limiting began.
+	// Since is the time at which the Limiter began to defer restarts.
 	Since time.Duration
 	// Pods, Max, Failing and Deferred are the pod counts described in the package comment.
 	Pods, Max, Failing, Deferred int
-	// Unknown counts the pods whose agents have not reported yet. It drops to 0 after ReleaseAfter.
+	// Unknown is the number of pods whose agents have not reported yet. It drops to 0 once the Limiter has existed for the
+	// duration ReleaseAfter.
 	Unknown int
-	// Recheck is when to call Decide again even without new input, or 0 if that is not needed.
+	// Recheck is the time at which Decide must be called again, even if there is no new input. It is 0 if no such call is needed.
 	Recheck time.Duration
 }
 
@@ -44,8 +47,8 @@ type Decision struct {
 type pod struct {
 	Pod
 	known bool
-	// allowed is the current permit, and version increases whenever it changes. maybeAllowed stays true until the agent confirms
-	// a revocation.
+	// allowed is true if the pod has a restart permit. The field version increases whenever that changes. After a permit is
+	// revoked, maybeAllowed stays true until the agent confirms the revocation.
 	allowed, maybeAllowed bool
 	version               uint64
 	revokedAt             time.Duration
@@ -71,12 +74,12 @@ type Limiter struct {
 	// belowLimit is true while at most Max pods are failing.
 	belowLimit      bool
 	belowLimitSince time.Duration
-	// release is the pod whose deferred restart is currently being released, or nil.
+	// release is the deferred pod that is currently allowed to restart, or nil.
 	release    *Key
 	releasedAt time.Duration
 }
 
-// New returns a Limiter without pods. version must be higher than all permit versions issued by earlier limiters.
+// New returns a Limiter without pods. The given version must be higher than the version of every permit that an earlier Limiter issued.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
@@ -119,7 +122,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 }
 
-// Resume releases the deferred restarts one at a time, however many pods are failing. It returns false if the Limiter is not limiting.
+// Resume lets the deferred restarts proceed one at a time, no matter how many pods are failing. It returns false if the Limiter
+// is not deferring restarts.
 func (g *Limiter) Resume() bool {
 	if !g.limiting {
 		return false
@@ -137,7 +141,8 @@ func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	return s
 }
 
-// size returns the pod count that the limit is based on: the actual count, raised to settings.Min and capped at the desired replicas.
+// size returns the number of pods from which the limit is computed. It starts with the actual number of pods or settings.Min,
+// whichever is larger. The result never exceeds the desired number of replicas.
 func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
@@ -166,7 +171,7 @@ func (g *Limiter) count(which func(*pod) bool) (n int) {
 	return n
 }
 
-// ordered returns the matching pods, sorted by order and then by key.
+// ordered returns the pods that the first callback selects, sorted by the second callback. Pods that compare equal are sorted by key.
 func (g *Limiter) ordered(which func(*pod) bool, order func(a, b *pod) int) (out []*pod) {
 	for _, p := range g.pods {
 		if which(p) {
@@ -192,7 +197,7 @@ func (g *Limiter) set(now time.Duration, p *pod, allowed bool) {
 	}
 }
 
-func byName(*pod, *pod) int { return 0 } // the ordered method breaks ties by key
+func byName(*pod, *pod) int { return 0 } // treats all pods as equal, so Limiter.ordered sorts them by key
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
@@ -232,7 +237,8 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit revokes all permits except that of the pod being released, and releases the next deferred pod when it is due.
+// limit runs while too many pods are failing. It revokes all permits, except for the one deferred pod that is currently allowed
+// to restart. When the time has come, it allows the next deferred pod to restart.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -243,7 +249,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	overdue := g.since + g.settings.ReleaseAfter
 	forced := g.resumed || now >= overdue
 	d.recheck(now, overdue)
-	// Wait for one more window after failures drop below the limit, because the remaining pods may recover without a restart.
+	// After the number of failing pods is back within the limit, wait for one more window. The remaining pods may recover without
+	// a restart.
 	if below := d.Failing <= d.Max; below != g.belowLimit {
 		g.belowLimit, g.belowLimitSince = below, now
 	}
@@ -266,8 +273,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	d.recheck(now, now+g.settings.Window)
 }
 
-// releaseDone reports whether the next pod may be released: the current one was removed, has recovered, or has had a whole
-// window. It also revokes the pod's permit after one restart.
+// releaseDone reports whether the next deferred pod may restart. That is the case if the previously released pod was removed or
+// has recovered, or if a whole window has passed. It also revokes the permit of the released pod once that pod has restarted.
 func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	p := g.pods[*g.release]
 	if p == nil || now >= g.releasedAt+g.settings.Window {
@@ -281,8 +288,8 @@ func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	return p.live
 }
 
-// allow grants permits within the limit, first to deferred pods and then in advance, spread over the nodes. If deferred pods need
-// more permits, it revokes unused ones.
+// allow grants restart permits up to the limit. Deferred pods get them first. The remaining permits go to healthy pods in
+// advance, spread over the nodes. If there are not enough permits for the deferred pods, it revokes unused permits.
 func (g *Limiter) allow(now time.Duration, d *Decision) {
 	counted := g.count(func(p *pod) bool { return g.counted(now, p) })
 	if counted <= d.Max { // adopt the permits granted by an earlier coordinator
@@ -328,7 +335,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		turn := make(map[*pod]int, len(free)) // position of each pod among the permits of its node
+		turn := make(map[*pod]int, len(free)) // for each pod, how many pods on its node get a permit before it
 		for _, p := range free {
 			turn[p] = onNode[p.Node]
 			onNode[p.Node]++
@@ -339,7 +346,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 			counted++
 		}
 	}
-	// A recently restarted pod already counts against the limit, so its permit costs nothing.
+	// A recently restarted pod already counts against the limit. Giving it a permit therefore does not increase the count.
 	if wanting == 0 && counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return g.restarting(now, p) }, byName) {
 			g.set(now, p, true)

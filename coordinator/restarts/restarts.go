@@ -1,8 +1,9 @@
 // Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts if too many pods fail
-// together. The rule itself is in package restartlimit. This package feeds it with pods and agent reports, provides the resulting
-// permits to package dispatch, and records events.
+// together. The rule itself is in package restartlimit. This package passes pods and agent reports to the limiters, provides the
+// resulting permits to package dispatch, and records events.
 //
-// All state is in memory. Agents repeat their permits and restarts in each session, so a restarted coordinator rebuilds it from them.
+// All state is in memory. In each new session, an agent reports its permits and past restarts again. A restarted coordinator
+// rebuilds its state from those reports.
 package restarts
 
 import (
@@ -27,7 +28,8 @@ const (
 	ReasonReleased = "RestartsReleased"
 )
 
-// minPause is the minimum time between decisions. It batches changes, because each decision visits all pods of a Deployment.
+// minPause is the minimum time between two decisions of the limiters. Each decision visits all pods of a Deployment, so it is
+// cheaper to handle several changes together.
 const minPause = 20 * time.Millisecond
 
 // Events records events. *event.Recorder implements it.
@@ -55,7 +57,8 @@ type owner struct {
 	pods map[spec.ObjectName]restartlimit.Pod
 	// stale is true if the Deployment or its pods have changed since the last decision.
 	stale bool
-	// limiter is nil before the first decision and while limiting is disabled. off is true only in the second case.
+	// limiter is nil before the first decision, and while the restart limit is disabled. The field off is true only while the
+	// limit is disabled.
 	limiter  *restartlimit.Limiter
 	off      bool
 	settings spec.RestartLimit
@@ -73,15 +76,16 @@ type Table struct {
 	owners map[string]*owner // by the Deployment's uid
 	byPod  map[spec.ObjectName]string
 	byUID  map[string]spec.ObjectName
-	// dirty contains the owners that need a new decision.
+	// dirty contains the UIDs of the Deployments whose limiters must run again.
 	dirty map[string]bool
-	// startRevision is the revision of the first view. Later bindings cannot have a permit from an earlier coordinator.
+	// startRevision is the revision of the first view that the table has seen. A pod that was bound after this revision cannot
+	// have a permit from an earlier coordinator.
 	startRevision int64
 	// decided is true once all Deployments of the first view have been processed.
 	decided bool
 }
 
-// New returns an empty table, which Run fills.
+// New returns an empty table. Call Run to fill it.
 func New(cfg Config) *Table {
 	return &Table{
 		cfg: cfg, wake: make(chan struct{}, 1), owners: map[string]*owner{}, byPod: map[spec.ObjectName]string{},
@@ -188,7 +192,7 @@ func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deploymen
 	return d
 }
 
-// decideLocked runs the limiters of the given owners and calls the callbacks for any changes.
+// decideLocked runs the limiters of the Deployments with the given UIDs. It reports changes through Config.Wake and Config.Changed.
 func (t *Table) decideLocked(v *store.View, owners []string) {
 	now := t.cfg.Now()
 	nodes, changed := map[string]bool{}, false
@@ -216,7 +220,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// Starting at the current time in nanoseconds makes permit versions higher than those of any earlier limiter.
+				// Permit versions must be higher than the versions of any earlier limiter. To ensure this, start at the current
+				// time in nanoseconds.
 				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
@@ -241,7 +246,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 	}
 }
 
-// updatePermitsLocked recomputes the owner's permits, and adds each node with a changed permit to nodes.
+// updatePermitsLocked recomputes the restart permits of a Deployment's pods. If a permit has changed, it adds the pod's node to
+// the given set.
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 	permits := make(map[restartlimit.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
@@ -269,13 +275,15 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 			o.name.Name, o.name.Namespace))
 }
 
-// deferralMessage explains why restarts are deferred. It contains no changing counts, so it does not cause status updates.
+// deferralMessage explains why restarts are deferred. The message leaves out the current pod counts, because each change of a
+// count would cause a status update.
 func deferralMessage(g *spec.RestartLimit) string {
 	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are deferred for at most %v", g.Share,
 		g.Window, g.ReleaseAfter)
 }
 
-// pass runs the limiters that are dirty or due. It returns whether there were any, and the time until the next one is due.
+// pass runs each limiter that has new input or has reached its recheck time. It returns whether any limiter ran, and the time
+// until the next recheck.
 func (t *Table) pass() (decided bool, wait time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -307,7 +315,7 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
-	// The table may lag behind the agent's assignments. Catch up first, so that no report is lost.
+	// The agent may report on pods that the table has not seen yet. In that case, update the table first, so that no report is lost.
 	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
 	if t.startRevision == 0 || slices.ContainsFunc(reports, unseen) {
 		t.fillLocked(v)
@@ -353,8 +361,8 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// DeferralReason returns why the restarts of a Deployment are deferred, or "" if they are not. After a coordinator restart, known
-// is false until the agents have reported.
+// DeferralReason returns the reason why the restarts of a Deployment are deferred, or "" if they are not deferred. After a
+// coordinator restart, the second result is false until the agents have reported.
 func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

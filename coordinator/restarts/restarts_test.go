@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a Table on an in-memory store, with simulated agents that obey their permits.
+// world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart pods only with a permit.
 type world struct {
 	t     *testing.T
 	store *memory.Store

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// A restore raises the revision by minRevisionBump, plus revisionBumpPerSecond for each second since the snapshot. No store
-	// can have written more than that.
+	// A restore raises the revision by minRevisionBump, plus revisionBumpPerSecond for each second since the snapshot. The old
+	// store cannot have used that many revisions in that time.
 	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
 )
 
@@ -33,14 +33,14 @@ func baseRevision(revision int64, taken, now time.Time) int64 {
 	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
 }
 
-// Errors returned by Make.
+// Errors returned by CreateDataDir.
 var (
 	ErrNotEmpty = errors.New("is not empty: choose a new directory")
 	// ErrSecretsKey means that the snapshot contains Secrets and no matching key was provided.
 	ErrSecretsKey = errors.New("the snapshot contains Secrets, but not their encryption key")
 )
 
-// Options configures Make.
+// Options configures CreateDataDir.
 type Options struct {
 	// SecretsKey is the optional path of the encryption key for Secrets.
 	SecretsKey string
@@ -50,7 +50,8 @@ type Options struct {
 	Log            *slog.Logger
 }
 
-// CreateDataDir creates a coordinator's data directory from a snapshot file. dir must be empty or not exist. It appears atomically.
+// CreateDataDir creates a coordinator's data directory from a snapshot file. If dir already exists, it must be empty. The
+// directory is built under a temporary name and then renamed atomically.
 func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *State, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -174,7 +175,7 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 	case store.Events, store.Leader:
 		return false, nil // these records depend on etcd leases, which are not restored
 	case store.Config:
-		// Drop the claim of the old coordinator and the state of any earlier restore.
+		// Drop the records that mark the old coordinator as active. Also drop the state of any earlier restore.
 		return r.Key != Key.String() && !strings.HasPrefix(r.Key, "config/serving"), nil
 	case store.Secrets:
 		if s := value.(*spec.Secret); s.Unreadable != "" && !o.WithoutSecrets {

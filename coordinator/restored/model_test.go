@@ -90,7 +90,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			}
 			return rev
 		}
-		// Rewrite the pod until the next revision is the epoch, so that the binding gets the same revision as in the snapshot.
+		// The binding must get the same revision as in the snapshot. Write the pod repeatedly until that revision is the next one.
 		name := spec.ObjectName{Namespace: "default", Name: "db"}
 		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}}) < epoch-1 {
 		}

@@ -38,7 +38,8 @@ type State struct {
 	Longest time.Duration `json:"longest_ns"`
 	// Pending is true until all unconfirmed bindings have been rewritten.
 	Pending bool `json:"pending"`
-	// Replaced is true once all fast pods are ready. Agents may then stop the pods that are not assigned to them.
+	// Replaced is true once all pods of the failover class "fast" are ready. Each agent may then stop the pods that are not
+	// assigned to its node.
 	Replaced bool `json:"replaced,omitempty"`
 }
 
@@ -73,27 +74,27 @@ type binding struct {
 	epoch int64
 }
 
-// Recovery is the period after a restore during which fenced pods may keep running but must not start elsewhere. It is safe for
-// concurrent use.
+// Recovery tracks the recovery period after a restore. During that period, fenced pods may keep running, but must not start on
+// another node. A Recovery is safe for concurrent use.
 type Recovery struct {
 	now   func() time.Duration
 	until time.Duration
-	// over caches that the window has ended, which avoids decoding the State for every pod.
+	// over is set once the recovery period has ended. This avoids decoding the State again for every pod.
 	over atomic.Bool
 
 	mu sync.Mutex
-	// confirmed contains the bindings that their nodes still have. superseded contains the UIDs of pods that some node has at a
-	// later epoch. reported contains the nodes that have listed their local pods.
+	// confirmed is the set of bindings whose node still has the pod. The set superseded contains the UID of each pod for which
+	// some node has reported a later epoch. The set reported contains the nodes that have sent the list of their local pods.
 	confirmed  map[binding]bool
 	superseded map[string]bool
 	reported   map[string]bool
-	// names maps pod UIDs to names, for all views up to seen.
+	// names maps pod UIDs to pod names. The field seen is the last view whose pods were added to the map.
 	names map[string]spec.ObjectName
 	seen  *store.View
 }
 
-// New starts the window. Call it before acknowledging any lease renewal. now reads a monotonic clock. If the store was never
-// restored or an earlier run has completed the window, the Recovery restricts nothing.
+// New starts the recovery period. Call it before acknowledging any lease renewal. The function now must read a monotonic clock.
+// The Recovery has no effect if the store was never restored, or if the period ended before this coordinator started.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
 	s, _, _, err := Load(v)
 	if err != nil {
@@ -106,7 +107,8 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery,
 	}, nil
 }
 
-// Pending reports whether the window is still open in v, and returns its minimum remaining time.
+// Pending reports whether the recovery period is still in progress according to v. It also returns the minimum time until the
+// period ends.
 func (w *Recovery) Pending(v *store.View) (left time.Duration, pending bool) {
 	if _, pending = w.pending(v); !pending {
 		return 0, false
@@ -149,7 +151,8 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 	}
 }
 
-// MayAssign reports whether a binding may be sent to its node. During the window, it must be confirmed or newer than the restore.
+// MayAssign reports whether a binding may be sent to its node. During the recovery period, this is allowed only if the node has
+// confirmed the binding, or if the binding was written after the restore.
 func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	if s, pending := w.pending(v); !pending || p.Epoch > s.Generation {
 		return true
@@ -159,15 +162,15 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
-// SpareOthers reports whether agents should keep unassigned pods running because their replacements are not ready yet. This never
-// applies to fenced pods.
+// SpareOthers reports whether agents should keep pods running that are not assigned to them. This is the case after a restore,
+// until the replacements for those pods are ready. It never applies to fenced pods.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
 }
 
-// MarkReplaced returns the transaction that ends SpareOthers. It returns false if a fast pod is not ready, or if there is nothing
-// to write.
+// MarkReplaced returns a transaction that sets State.Replaced, after which SpareOthers returns false. The second result is false
+// if a pod of the failover class "fast" is not ready yet, or if there is nothing to write.
 func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
@@ -197,7 +200,8 @@ func Unreported(p *fleet.Pod) bool {
 	return c != nil && c.Reason == notReported
 }
 
-// markUnreported returns a copy of a status that is not ready. Stopped and finished pods keep their status.
+// markUnreported returns a copy of the status in which the pod is marked as not ready. It returns the status of a stopped or
+// finished pod unchanged.
 func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
 	if h.Stopped || h.Status.Phase.Final() {
 		return h
@@ -219,9 +223,12 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	return &next
 }
 
-// Rewrites returns the transactions that give new epochs to unconfirmed and superseded bindings. Before the window's time is
-// over, it includes only fast pods whose nodes have reported, because those may briefly run twice. A finished pod is included
-// only if its node has reported without it.
+// Rewrites returns transactions that give new epochs to restored bindings. A binding needs a new epoch if its node has not
+// confirmed it, or if some node has reported a later epoch.
+//
+// Until all old leases have expired, only pods of the failover class "fast" are included, because they may briefly run twice.
+// Their node must have sent its list of pods. A finished pod is included only if its node has sent that list and the pod is not
+// in it.
 func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)
@@ -232,11 +239,11 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	defer w.mu.Unlock()
 	var txns []store.Txn
 	for _, p := range pods {
-		// Skip bindings that are newer than the restore, or that are confirmed and not superseded.
+		// Skip a binding that was written after the restore. Also skip a confirmed binding, unless some node has reported a later epoch.
 		if p.Binding == nil || p.Epoch > s.Generation || w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID] {
 			continue
 		}
-		if p.RunsOnce() { // a new epoch would run it again
+		if p.RunsOnce() { // with a new epoch, the pod would run a second time
 			continue
 		}
 		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.reported[p.Node()]) {
@@ -253,7 +260,7 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	return txns
 }
 
-// End returns the transaction that closes the window. Commit it after all Rewrites.
+// End returns the transaction that ends the recovery period. Commit it after all transactions from Rewrites.
 func (w *Recovery) End(v *store.View) (store.Txn, error) {
 	s, revision, _, err := Load(v)
 	if err != nil {

@@ -219,7 +219,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		// The user has changed the class to fenced, so the pod may have moved under that class after the snapshot.
+		// The user changes the failover class to fenced. The pod may then have moved as a fenced pod after the snapshot, so it
+		// has to wait.
 		fenced := pod.Clone()
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})

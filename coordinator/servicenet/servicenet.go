@@ -1,5 +1,7 @@
-// Package servicenet allocates the cluster IPs and node ports of Services. The stored Services are the only record of what is in use, so a
-// restart or a restore leaves nothing to repair. Only one coordinator writes at a time, so writes in flight reserve their values in memory.
+// Package servicenet allocates the cluster IPs and node ports of Services. The stored Services are the only record of which
+// values are in use, so there is no separate table to repair after a restart or a restore.
+//
+// While a Service is being written, its values are reserved in memory. This is sufficient because only one coordinator writes at a time.
 package servicenet
 
 import (
@@ -18,8 +20,9 @@ import (
 // Default is the default network of cluster IPs.
 const Default = "10.96.0.0/16"
 
-// Choose returns the network of a cluster without --service-cidr. A cluster on loopback gets one of 1,023 /19 networks in 127.128.0.0/9,
-// so it rarely collides with another cluster of the machine and never captures real traffic.
+// Choose returns the network of cluster IPs to use if --service-cidr is not set. A cluster that listens on loopback gets one of
+// 1,023 networks of size /19 in 127.128.0.0/9. Such a network rarely collides with another cluster on the same machine, and never
+// captures real traffic.
 func Choose(clusterID string, loopback bool, v *store.View) netip.Prefix {
 	n := crc32.ChecksumIEEE([]byte(clusterID)) % 1023
 	own := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + n/8), byte(n % 8 * 32), 0}), 19)
@@ -41,7 +44,7 @@ func Check(cidr, pods netip.Prefix) error {
 	return nil
 }
 
-// CheckStored fails if a stored Service is outside cidr, or if a node's pods are inside it.
+// CheckStored returns an error if the cluster IP of a stored Service is outside cidr, or if a node's pod CIDR overlaps cidr.
 func CheckStored(cidr netip.Prefix, v *store.View) error {
 	for rec := range v.All(store.Services) {
 		if s := rec.Value.(*spec.Service); s.Spec.Address().IsValid() && !cidr.Contains(s.Spec.Address()) {
@@ -78,7 +81,8 @@ type Allocator struct {
 
 	mu   sync.Mutex
 	view *store.View
-	// owners lists the Services that use each claim, once for each stored use and once for each reservation.
+	// owners lists the Services that use each cluster IP or node port. A Service appears once for each use in its stored spec,
+	// and once more for each reservation.
 	owners map[claim][]spec.ObjectName
 }
 
@@ -88,8 +92,10 @@ func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
 	return &Allocator{cidr: cidr, cache: cache, view: &store.View{}, owners: map[claim][]spec.ObjectName{}}
 }
 
-// Reserve fills in the missing cluster IP and node ports of the valid Service s, and reserves all its values. It returns a field
-// error if a value is unavailable. Call release once, when the cache contains s or the write has certainly failed.
+// Reserve fills in the missing cluster IP and node ports of the Service s, which must be valid. It then reserves the Service's
+// cluster IP and all its node ports. It returns a field error if one of them is unavailable.
+//
+// Call the returned function exactly once, after the cache contains s or the write has certainly failed.
 func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.FieldError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -171,7 +177,7 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 		}
 		found := c.port != 0 || search(s, spec.MaxNodePort-spec.MinNodePort+1, func(i uint32) bool {
 			c.port = spec.MinNodePort + int32(i)
-			// TCP and UDP of one port may share a node port.
+			// A TCP port and a UDP port with the same number may share a node port.
 			return a.availableLocked(c, s) &&
 				!slices.ContainsFunc(s.Spec.Ports, func(o spec.ServicePort) bool { return o.NodePort == c.port && o.Port != p.Port })
 		})
@@ -183,8 +189,9 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 	return nil
 }
 
-// search tries the numbers below size and reports whether one was accepted. It starts at a hash of the Service's name, so a dry run
-// predicts the result. The lowest numbers come last because manifests tend to request them.
+// search passes the numbers from 0 to size-1 to the callback accept, until the callback returns true. It reports whether that
+// happened. The first number depends only on a hash of the Service's name, so a dry run gets the same result as the real request.
+// The lowest numbers are tried last, because manifests often request them explicitly.
 func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	low, start := min(size/16, 256), crc32.ChecksumIEEE([]byte(s.Key().String()))%size
 	for i := range size {

@@ -10,12 +10,12 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// slowStore is a store with slow responses. It stops responding when cut is set.
+// slowStore is a store with slow responses. It stops responding once the field cut is true.
 type slowStore struct {
 	store.Store
 	delay time.Duration
 	cut   atomic.Bool
-	// asked is the send time of the last request that got a response.
+	// asked is the time at which the last answered request was sent.
 	asked atomic.Pointer[time.Time]
 }
 
@@ -43,7 +43,7 @@ func (d *slowStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return d.Store.Commit(ctx, t)
 }
 
-// If validity counted from the response, a slow response would extend the claim.
+// A claim's validity must be measured from the time at which the request was sent. Otherwise a slow response would extend the claim.
 func TestProofIsValidFromSendTime(t *testing.T) {
 	certain := func(delay, serves time.Duration) (after time.Duration) {
 		bubble(t, func(ctx context.Context, s store.Store, began time.Time) {

@@ -32,9 +32,10 @@ import (
 )
 
 const (
-	// TTL is the duration of the etcd lease. The next run waits for another TTL after the lease has expired.
+	// TTL is the duration of the etcd lease. After the lease has expired, the next coordinator waits for the same duration again.
 	TTL = 15 * time.Second
-	// proofTTL is how long a proof is valid from the time it was sent. It is shorter than TTL to allow for clock drift.
+	// proofTTL is how long a successful proof (see prove) keeps the claim valid, measured from the time at which the proof was
+	// sent. It is shorter than TTL to allow for clock drift.
 	proofTTL = 12 * time.Second
 	// interval is the time between proofs, and between attempts to acquire the claim.
 	interval = 2 * time.Second
@@ -50,10 +51,10 @@ var (
 	absentKey = store.Key{Family: store.Config, Name: "serving-none"}
 )
 
-// record describes the current or last active run. It is stored as JSON.
+// record describes the coordinator that is active, or that was active last. It is stored as JSON.
 type record struct {
-	// Owner identifies the run and Home its data directory. A run with the same Home may take over immediately, because the
-	// directory lock proves that the earlier run has exited.
+	// Owner identifies one start of a coordinator, and Home identifies its data directory. A coordinator with the same Home may
+	// take over immediately. It holds the lock on the directory, which proves that the earlier coordinator has exited.
 	Owner, Home string
 	// Name is the coordinator's name, for logs.
 	Name string
@@ -63,7 +64,8 @@ type record struct {
 
 // Config identifies the coordinator that wants to become active.
 type Config struct {
-	// Owner identifies this run. Home identifies its data directory, and must differ for a copy of the directory. Name is for logs.
+	// Owner is unique for each start of a coordinator. Home identifies the data directory, and a copy of the directory must have
+	// a different Home. Name is used in logs.
 	Owner, Home, Name string
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
@@ -74,9 +76,9 @@ type Claim struct {
 	cfg   Config
 	store store.Store
 	lease store.LeaseID
-	// revision is the revision at which both keys were written.
+	// revision is the revision at which recordKey and aliveKey were written.
 	revision int64
-	// until is when the last proof expires, on the clock cfg.Now.
+	// until is the time at which the claim expires unless it is renewed. It is a reading of the clock cfg.Now.
 	until atomic.Int64
 }
 
@@ -104,12 +106,12 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 	}
 }
 
-// candidate is a run that is waiting for the claim.
+// candidate is a coordinator that is waiting to become the active one.
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision of an earlier claim that has provably expired. freeAt is when the owner of that claim has certainly
-	// stopped serving.
+	// ended is the revision of an earlier claim that is known to have expired. freeAt is the time by which the owner of that
+	// claim has certainly stopped serving.
 	ended  int64
 	freeAt time.Duration
 }
@@ -122,7 +124,8 @@ func (w *candidate) pause() time.Duration {
 	return interval
 }
 
-// try makes one attempt to acquire the claim. If another run may still be active, it returns nil and that run's record.
+// try makes one attempt to acquire the claim. If another coordinator may still be active, it returns a nil claim and the record
+// of that coordinator.
 func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 	was, revision, err := read(ctx, w.store)
 	if err != nil {
@@ -164,14 +167,15 @@ func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 		},
 	})
 	if err != nil {
-		_ = w.store.Revoke(context.WithoutCancel(ctx), id) // if this fails, the lease expires
+		_ = w.store.Revoke(context.WithoutCancel(ctx), id) // if this call fails, the etcd lease expires by itself
 		return nil, was, ignoreConflict(err)
 	}
 	c.until.Store(int64(sent + proofTTL))
 	return c, was, nil
 }
 
-// ignoreConflict drops ErrConflict, which means that another run was faster. The next attempt reads that run's record.
+// ignoreConflict returns nil instead of ErrConflict. A conflict means that another coordinator was faster, and the next attempt
+// will read that coordinator's record.
 func ignoreConflict(err error) error {
 	if errors.Is(err, store.ErrConflict) {
 		return nil
@@ -179,7 +183,8 @@ func ignoreConflict(err error) error {
 	return err
 }
 
-// prove succeeds only if a majority of the store's members agrees that the two keys have these revisions. It writes nothing.
+// prove succeeds only if a majority of the store's members agrees that recordKey and aliveKey have the given revisions. It does
+// not change the store.
 func prove(ctx context.Context, s store.Store, recordRevision, aliveRevision int64) error {
 	_, err := s.Commit(ctx, store.Txn{
 		If:   []store.Cond{{Key: recordKey, Revision: recordRevision}, {Key: aliveKey, Revision: aliveRevision}},
@@ -206,16 +211,17 @@ func read(ctx context.Context, s store.Store) (was record, revision int64, err e
 	return was, r.Revision, nil
 }
 
-// left returns how much longer the last proof is valid.
+// left returns how much longer the claim is valid without another renewal.
 func (c *Claim) left() time.Duration { return time.Duration(c.until.Load()) - c.cfg.Now() }
 
-// Valid reports whether this run is certainly the only active one. It is safe for concurrent use and never blocks.
+// Valid reports whether this coordinator is certainly the only active one. It is safe for concurrent use and never blocks.
 func (c *Claim) Valid() bool { return c.left() > 0 }
 
-// Revision returns the revision of the claim. A view at this revision includes all writes of earlier runs.
+// Revision returns the revision of the claim. A view at this revision includes all writes of earlier coordinators.
 func (c *Claim) Revision() int64 { return c.revision }
 
-// Run renews the claim until ctx is canceled. It returns ErrLost if the last proof expires or the store rejects a proof.
+// Run renews the claim until ctx is canceled. It returns ErrLost if the store does not confirm the claim in time, or reports that
+// the claim is gone.
 func (c *Claim) Run(ctx context.Context) error {
 	failure := errors.New("no proof in time") // reported if there was no attempt, for example after a suspend
 	pause := interval
@@ -237,7 +243,8 @@ func (c *Claim) Run(ctx context.Context) error {
 	return nil
 }
 
-// renew sends the lease renewal and the proof concurrently, so that one request stuck on a hanging etcd member cannot delay the other.
+// renew renews the etcd lease and asks the store to confirm the claim. It sends both requests concurrently. If one request hangs
+// on an unresponsive etcd member, the other request is not delayed.
 func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, min(interval, c.left()))
 	defer cancel()
@@ -251,7 +258,8 @@ func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	return err
 }
 
-// Store returns a store that makes every write conditional on the claim. After a takeover, even writes already in flight fail.
+// Store returns a store whose writes succeed only while the claim is held. Once another coordinator has taken over, all writes
+// fail, including writes that were already sent.
 func (c *Claim) Store() store.Store { return claimedStore{c.store, c} }
 
 type claimedStore struct {
@@ -285,7 +293,7 @@ func (c *Claim) condition(t store.Txn) store.Txn {
 	return t
 }
 
-// Release lets the next run take over immediately. Call it only after this run has stopped acknowledging lease renewals.
+// Release lets the next coordinator take over immediately. Call it only after this coordinator has stopped acknowledging lease renewals.
 func (c *Claim) Release(ctx context.Context) {
 	text, err := json.Marshal(record{Owner: c.cfg.Owner, Home: c.cfg.Home, Name: c.cfg.Name, Released: true})
 	if err != nil {

@@ -23,11 +23,12 @@ type fault int32
 
 const (
 	none fault = iota
-	// hangs never responds.
+	// hangs means that the member never responds.
 	hangs
-	// oldLeader acknowledges lease renewals without effect, and ignores all other requests. It models a deposed etcd leader.
+	// oldLeader simulates an etcd leader that has been replaced. It acknowledges lease renewals, but does not apply them. It
+	// ignores all other requests.
 	oldLeader
-	// late applies writes but loses the responses.
+	// late means that the member applies writes, but its responses are lost.
 	late
 )
 
@@ -116,7 +117,7 @@ func TestTakeoverWaitsUntilPreviousRunHasStopped(t *testing.T) {
 					c, _ := Wait(ctx, config("b", "home-b", began), s, slog.New(slog.DiscardHandler))
 					claimed <- c
 				}()
-				time.Sleep(time.Hour + interval/2) // stop while a request is in flight
+				time.Sleep(time.Hour + interval/2) // end the sleep while a request is in flight
 				synctest.Wait()
 				if !first.Valid() || len(claimed) != 0 {
 					t.Fatalf("after an hour: valid %v, another serves %v", first.Valid(), len(claimed) != 0)
@@ -142,7 +143,8 @@ func TestTakeoverWaitsUntilPreviousRunHasStopped(t *testing.T) {
 	}
 }
 
-// Under any mix of store faults, lease expiries and coordinator failures, at most one coordinator is active and only its writes succeed.
+// This test mixes store faults, expired leases and coordinator failures at random. At most one coordinator may be active at a
+// time, and only the writes of that coordinator may succeed.
 func TestAtMostOneCoordinatorIsActive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {

@@ -18,7 +18,8 @@ import (
 const (
 	// timeLayout is the end of a scheduled snapshot's file name. Names in this format sort by time.
 	timeLayout = "20060102T150405Z.snapshot"
-	// maxSleep limits the delay before a retry, and before the scheduler notices a change of the clock.
+	// maxSleep is the longest time for which the scheduler sleeps. Within this time, it retries a failed snapshot and notices a
+	// change of the clock.
 	maxSleep = time.Minute
 )
 
@@ -55,12 +56,12 @@ type Scheduler struct {
 	last, failures atomic.Int64
 }
 
-// NewScheduler returns a scheduler for the cluster with the given ID. write produces the content of one snapshot.
+// NewScheduler returns a scheduler for the cluster with the given ID. The callback write produces the content of one snapshot.
 func NewScheduler(s Schedule, cluster string, write func(context.Context, io.Writer) error, log *slog.Logger) *Scheduler {
 	return &Scheduler{schedule: s, prefix: "muster-" + cluster + "-", write: write, log: log}
 }
 
-// Status returns the Unix time of the newest snapshot, or 0 if none is known, and the number of failed attempts.
+// Status returns the Unix time of the newest snapshot and the number of failed attempts. The time is 0 if no snapshot is known.
 func (s *Scheduler) Status() (last, failures int64) { return s.last.Load(), s.failures.Load() }
 
 // Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled. It logs and retries failures.
@@ -81,7 +82,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 
 func (s *Scheduler) due() time.Time { return time.Unix(s.last.Load(), 0).Add(s.schedule.Every) }
 
-// saveIfDue deletes old snapshots only after the new one is verified and synced to disk.
+// saveIfDue saves a new snapshot if the interval has passed. It deletes old snapshots only after the new snapshot is verified and
+// synced to disk.
 func (s *Scheduler) saveIfDue(ctx context.Context) error {
 	now := time.Now().UTC()
 	old, err := s.scan(now)
@@ -101,8 +103,9 @@ func (s *Scheduler) saveIfDue(ctx context.Context) error {
 	return err
 }
 
-// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It removes temporary files left by a crash.
-// It ignores snapshots dated after now, which would otherwise suspend the schedule after the clock is set back.
+// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It removes temporary files that a crash
+// has left behind. It ignores snapshots with a date in the future. Otherwise, after the clock is set back, no snapshot would be
+// saved until that date.
 func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
 	if err := os.MkdirAll(s.schedule.Dir, 0o700); err != nil {
 		return nil, err

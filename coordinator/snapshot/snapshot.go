@@ -66,7 +66,7 @@ type Record struct {
 	// Key is relative to the store's root, such as "pods/default/web".
 	Key   string
 	Value []byte
-	// Revision and Created are the revisions of the last and the first write. Version counts the writes.
+	// Revision is the revision of the last write, and Created is the revision of the first write. Version is the number of writes.
 	Revision, Created, Version int64
 }
 
@@ -103,7 +103,7 @@ type Writer struct {
 	last  string
 }
 
-// NewWriter writes the preamble and the header to out.
+// NewWriter returns a Writer for the stream out. It immediately writes the magic string, the format version and the header.
 func NewWriter(out io.Writer, h Header) (*Writer, error) {
 	w := &Writer{out: out, sum: sha256.New(), head: h}
 	both := io.MultiWriter(out, w.sum)
@@ -145,7 +145,7 @@ func (w *Writer) Add(r Record) error {
 	return w.frame(w.buf)
 }
 
-// check validates a record's key and revisions. The key must sort after last, which is the key of the previous record.
+// check validates a record's key and revisions. The parameter last is the key of the previous record, and the new key must sort after it.
 func check(r *Record, last string, revision int64) error {
 	switch {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:
@@ -200,7 +200,7 @@ func (w *Writer) Close() error {
 }
 
 // Read verifies the checksum of a file and then passes each record to the callback, which may be nil. A record is valid only
-// during that call. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
+// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// Each family is a copy-on-write hash table with two levels, so a change copies only one page and one bucket.
+	// The records of each family are kept in a copy-on-write hash table. The table consists of pages, and each page consists of
+	// buckets. A change copies only one page and one bucket.
 	pages, buckets = 256, 64
 	// maxHistory is the number of changes kept for resuming subscriptions.
 	maxHistory = 1 << 15
@@ -29,17 +30,17 @@ const (
 	progressInterval = 100 * time.Millisecond
 )
 
-// ErrSlow means that a subscription was dropped because its buffer was full. Resume it after Subscription.Revision.
+// ErrSlow means that a subscription was dropped because its buffer was full. To resume, pass Subscription.Revision to SubscribeAfter.
 var ErrSlow = errors.New("subscriber too slow")
 
 var hashSeed = maphash.MakeSeed()
 
-// View is an immutable snapshot of the whole store at one revision. It can be read without locks. Consecutive views share
-// unchanged data, so one change costs about 6 µs and 4 KiB, with 10,000 records as well as with 150,000.
+// View is an immutable snapshot of the whole store at one revision. It can be read without locks. Consecutive views share their
+// unchanged data. One change costs about 6 µs and 4 KiB, whether the store has 10,000 records or 150,000.
 type View struct {
 	revision int64
-	// generation is the view's sequence number. Pages and families with the same number belong only to this view, so they may be
-	// modified while it is being built.
+	// generation is the view's sequence number. A page or family with the same generation is not shared with an earlier view. It
+	// may therefore be modified in place while this view is being built.
 	generation uint64
 	families   map[Family]*family
 }
@@ -65,11 +66,11 @@ func (s *slot) is(hash uint64, k *Key) bool { return s.hash == hash && s.record.
 
 var emptyView = &View{families: map[Family]*family{}}
 
-// hash ignores the family, so the records of one pod have the same position in every family. This improves cache locality for
-// code that iterates over one family and looks up the others.
+// hash returns the hash of a key's namespace and name. It ignores the family, so the records of one pod have the same position in
+// every family. This improves CPU cache locality for code that iterates over one family and looks up records in other families.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate returns the position of a hash. Positions are in hash order, which fill depends on.
+// locate returns the page and the bucket for a hash. A higher hash never gets an earlier position. The method family.fill relies on this.
 func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
@@ -173,13 +174,14 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view that contains just one family. Keep it for a later call of Since, so that the other families can be freed.
+// Only returns a view that contains just one family. Use it if you keep a view for a later call of Since. The other families can
+// then be garbage collected.
 func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
 
-// Since yields the keys in a family that were added, changed or deleted since an earlier view, in unspecified order. It skips
-// shared pages, so comparing consecutive views takes about a microsecond.
+// Since yields the keys in a family that were added, changed or deleted since an earlier view. The order is unspecified. It skips
+// the data that both views share, so a comparison of consecutive views takes about a microsecond.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		var none family
@@ -203,7 +205,7 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	}
 }
 
-// diffBuckets yields the keys that differ between two buckets. It returns false if yield does.
+// diffBuckets yields the keys that differ between two buckets. It stops and returns false if the callback returns false.
 func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	if len(before) == len(after) && unsafe.SliceData(before) == unsafe.SliceData(after) {
 		return true
@@ -306,7 +308,7 @@ type Cache struct {
 
 	mu         sync.Mutex
 	changed    chan struct{} // closed and replaced with each new view
-	reached    int64         // latest progress notification; the view is complete up to it
+	reached    int64         // revision of the latest progress notification; the view has all changes up to it
 	requesting bool          // a progress request is in flight
 	subs       map[*Subscription]struct{}
 	ring       []Changes // the last batches, oldest first
@@ -314,7 +316,7 @@ type Cache struct {
 	from       int64     // the ring has every change after this revision
 }
 
-// NewCache returns an empty cache of s, which Run fills.
+// NewCache returns an empty cache of the store s. Call Run to fill it.
 func NewCache(s Store, log *slog.Logger) *Cache {
 	c := &Cache{store: s, log: log, changed: make(chan struct{}), subs: map[*Subscription]struct{}{}, ready: make(chan struct{})}
 	c.view.Store(emptyView)
@@ -327,8 +329,9 @@ func (c *Cache) Ready() <-chan struct{} { return c.ready }
 // View returns the latest view. It never blocks.
 func (c *Cache) View() *View { return c.view.Load() }
 
-// Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and lists the store again after a compaction.
-// Readers see the last view during such gaps. Run must be called only once, and fails if the store is closed or damaged.
+// Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and reloads the whole store after a
+// compaction. Until the watch works again, readers see the last view. Run must be called only once. It fails if the store is
+// closed or damaged.
 func (c *Cache) Run(ctx context.Context) error {
 	list, pause, broken := true, minBackoff, false
 	for {
@@ -404,7 +407,8 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill publishes the first view. It drops earlier subscriptions, because the initial records are not delivered as changes.
+// fill publishes the first view. It drops all existing subscriptions. They would miss the initial records, which are not
+// delivered as changes.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -416,7 +420,7 @@ func (c *Cache) fill(v *View) {
 	close(c.ready)
 }
 
-// deletions returns a delete for each record that is in old but not in recs.
+// deletions returns a Change for each deleted record. A record counts as deleted if it is in the old view, but not in the list recs.
 func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	now := make(map[Key]bool, len(recs))
 	for i := range recs {
@@ -457,8 +461,8 @@ func (c *Cache) apply(changes Changes) {
 	}
 }
 
-// Wait blocks until the view includes all changes up to revision. The view's own revision may stay lower if other applications
-// write to the same etcd.
+// Wait blocks until the view includes all changes up to the given revision. If other applications write to the same etcd,
+// View.Revision may still be lower than that revision afterwards.
 func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	for {
 		c.mu.Lock()
@@ -485,7 +489,7 @@ func (c *Cache) requestProgress(ctx context.Context) {
 		return
 	}
 	c.requesting = true
-	go func() { // limited by ctx and by the store's request timeout
+	go func() { // ends at the latest when ctx is canceled or the request times out
 		if err := c.store.Progress(ctx); err != nil && ctx.Err() == nil {
 			c.log.Debug("watch progress request failed", "err", err)
 		}
@@ -512,16 +516,18 @@ type Subscription struct {
 	dropped bool
 }
 
-// Subscribe returns the current view and a subscription to all later changes. The subscription buffers up to buffer batches.
+// Subscribe returns the current view and a subscription to all later changes. The parameter buffer is the number of batches of
+// changes that the subscription can queue.
 func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 	return c.SubscribeTo(Interest{}, buffer)
 }
 
-// followBuffer is the number of change batches that Follow queues before it starts over.
+// followBuffer is the maximum number of batches of changes that Follow queues. If more arrive, Follow starts again from the current view.
 const followBuffer = 4096
 
-// Follow keeps derived state up to date until ctx is canceled. It calls reset with the current view, and then apply for each later
-// batch of changes. If apply falls too far behind, Follow starts over with reset.
+// Follow helps the caller to keep state that is derived from the cache up to date. It first passes the current view to the
+// callback reset. It then passes each later batch of changes to the callback apply. If too many batches pile up, Follow calls
+// reset again with the current view. It runs until ctx is canceled.
 func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Changes)) {
 	for ctx.Err() == nil {
 		view, sub := c.Subscribe(followBuffer)
@@ -560,8 +566,8 @@ func (c *Cache) subscribeLocked(i Interest, after int64, buffer int) *Subscripti
 	return s
 }
 
-// SubscribeAfter is like SubscribeTo, but starts after the given revision. It returns ErrCompacted if the history no longer
-// reaches back that far.
+// SubscribeAfter is like SubscribeTo, but starts after the given revision. It returns ErrCompacted if the cache no longer has all
+// changes since that revision.
 func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscription, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -593,7 +599,8 @@ func (s *Subscription) filter(all []Change) []Change {
 	return some
 }
 
-// deliverLocked queues the matching, unseen changes. It drops the subscription if the buffer is full.
+// deliverLocked queues the changes that match the subscription and have not been queued before. It drops the subscription if the
+// buffer is full.
 func (s *Subscription) deliverLocked(c Changes) {
 	if c.Revision <= s.seen {
 		return
@@ -634,7 +641,8 @@ func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	}
 }
 
-// Revision returns the latest revision that was queued for the subscriber. Resume a dropped subscription after it.
+// Revision returns the latest revision that was queued for the subscriber. To resume a dropped subscription, pass this revision
+// to SubscribeAfter.
 func (s *Subscription) Revision() int64 {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()

@@ -34,7 +34,7 @@ type tester interface {
 	Fatalf(format string, args ...any)
 }
 
-// bench is a cache that follows a store in fake time.
+// bench is a test fixture with a store and its cache. It uses a fake clock.
 type bench struct {
 	*store.Cache
 	t      tester
@@ -363,7 +363,7 @@ func TestSeenPartOfBatchIsSkipped(t *testing.T) {
 		b.memory.Compact(last)
 		b.faults.BreakWatches(store.ErrCompacted)
 		b.faults.ReleaseWatches()
-		b.wait(last) // the cache lists again, so all changes form one batch
+		b.wait(last) // the cache reloads the whole store, so all changes form one batch
 		sub, err := b.SubscribeAfter(store.Interest{}, first, 1)
 		if err != nil {
 			t.Fatal(err)
@@ -477,7 +477,8 @@ func TestTheCacheEndsWithTheStore(t *testing.T) {
 	})
 }
 
-// This test mixes writes with stale, broken and compacted watches, failing lists, and slow subscribers that resume.
+// This test writes to the store while injecting faults. Watches are delayed, broken or compacted, calls of List fail, and slow
+// subscribers have to resume.
 func TestCacheAndSubscribersConvergeUnderFaults(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		steps := make([]step, rapid.IntRange(1, 60).Draw(rt, "steps"))

@@ -39,12 +39,13 @@ var (
 const (
 	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
 	MaxOps = 120
-	// MaxRoundOps limits the number of transactions in a round plus the writes or conditions in any one of them. It is etcd's
-	// default for --max-txn-ops.
+	// MaxRoundOps is etcd's default for --max-txn-ops. It limits the sum of two numbers: the transactions in one call, and the
+	// writes in the largest of those transactions. The same limit applies to conditions instead of writes.
 	MaxRoundOps = 128
 	// MaxValueBytes limits the size of one encoded record.
 	MaxValueBytes = 1 << 20
-	// MaxRoundBytes limits the total size of the records in one round. Callers that batch records must split the batch on ErrTooLarge.
+	// MaxRoundBytes limits the total size of the records in one call of Commit or CommitEach. If a batch fails with ErrTooLarge,
+	// the caller must split the batch.
 	MaxRoundBytes = 5 << 18
 )
 
@@ -53,29 +54,29 @@ type Family string
 
 // The families, each with its value type and its writer.
 const (
-	Pods         Family = "pods"        // *spec.Pod, by the user and the leader
-	Bindings     Family = "bindings"    // *spec.Binding, by the leader
-	Stops        Family = "stops"       // *spec.Stop, by the leader
-	PodStatuses  Family = "podstatus"   // *spec.ReportedStatus, by the pod's agent
-	Nodes        Family = "nodes"       // *spec.Node, by the user
-	NodeFacts    Family = "nodefacts"   // *spec.NodeInfo, by the agent
-	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, by the leader
-	NodeLeases   Family = "nodelease"   // *spec.NodeLease, by package lease; the leader seals it
-	NodeNetworks Family = "nodenetwork" // *spec.NodeNetwork, by the leader
-	Deployments  Family = "deployments" // *spec.Deployment, by the user; the status is in DeployState
-	DeployState  Family = "deploystate" // *spec.DeploymentStatus, by the leader
-	Services     Family = "services"    // *spec.Service, by the user
-	Endpoints    Family = "endpoints"   // *spec.Endpoints, by the user
-	ConfigMaps   Family = "configmaps"  // *spec.ConfigMap, by the user
-	Secrets      Family = "secrets"     // *spec.Secret, by the user; encrypted
-	// DeployRevisions are named NAME@HASH, after the Deployment and the hash of the template.
-	DeployRevisions Family = "deployrevisions" // *spec.DeploymentRevision, by the leader; bounded by revisionHistoryLimit
-	Budgets         Family = "budgets"         // *spec.PodDisruptionBudget, by the user
-	BudgetStates    Family = "budgetstate"     // *spec.BudgetState, by evictions
-	Events          Family = "events"          // *spec.Event, by agents and the coordinator; kept 1 h
-	Failovers       Family = "failovers"       // *spec.Failover, by the leader; the last 1,000
-	Leader          Family = "leader"          // *spec.Leadership, by the election
-	Config          Family = "config"          // *spec.Blob, by trust and the coordinator: CA, tokens, gossip key, generation
+	Pods         Family = "pods"        // *spec.Pod, written by the user and the leader
+	Bindings     Family = "bindings"    // *spec.Binding, written by the leader
+	Stops        Family = "stops"       // *spec.Stop, written by the leader
+	PodStatuses  Family = "podstatus"   // *spec.ReportedStatus, written by the pod's agent
+	Nodes        Family = "nodes"       // *spec.Node, written by the user
+	NodeFacts    Family = "nodefacts"   // *spec.NodeInfo, written by the agent
+	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, written by the leader
+	NodeLeases   Family = "nodelease"   // *spec.NodeLease, written by package lease and sealed by the leader
+	NodeNetworks Family = "nodenetwork" // *spec.NodeNetwork, written by the leader
+	Deployments  Family = "deployments" // *spec.Deployment, written by the user; the status is in DeployState
+	DeployState  Family = "deploystate" // *spec.DeploymentStatus, written by the leader
+	Services     Family = "services"    // *spec.Service, written by the user
+	Endpoints    Family = "endpoints"   // *spec.Endpoints, written by the user
+	ConfigMaps   Family = "configmaps"  // *spec.ConfigMap, written by the user
+	Secrets      Family = "secrets"     // *spec.Secret, written by the user and stored encrypted
+	// DeployRevisions have names of the form NAME@HASH. NAME is the Deployment's name, and HASH is the hash of the pod template.
+	DeployRevisions Family = "deployrevisions" // *spec.DeploymentRevision, written by the leader; limited by revisionHistoryLimit
+	Budgets         Family = "budgets"         // *spec.PodDisruptionBudget, written by the user
+	BudgetStates    Family = "budgetstate"     // *spec.BudgetState, written when pods are evicted
+	Events          Family = "events"          // *spec.Event, written by agents and the coordinator; kept for 1 h
+	Failovers       Family = "failovers"       // *spec.Failover, written by the leader; the last 1,000 are kept
+	Leader          Family = "leader"          // *spec.Leadership, written by package election
+	Config          Family = "config"          // *spec.Blob (CA, tokens, gossip key, generation), written by the coordinator
 )
 
 // Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a slash.
@@ -103,8 +104,8 @@ func BindingKey(n spec.ObjectName) Key { return Key{Bindings, n.Namespace, n.Nam
 func StopKey(n spec.ObjectName) Key    { return Key{Stops, n.Namespace, n.Name} }
 func StatusKey(n spec.ObjectName) Key  { return Key{PodStatuses, n.Namespace, n.Name} }
 
-// OldBindingKey returns the key of an old binding, which was replaced or deleted while its processes may still have been running.
-// The record is kept until they have certainly exited.
+// OldBindingKey returns the key of an old binding. An old binding is a binding that was replaced or deleted while the pod's
+// processes may still have been running. The record is kept until those processes have certainly exited.
 func OldBindingKey(n spec.ObjectName, epoch int64) Key {
 	return Key{Bindings, n.Namespace, n.Name + "@" + strconv.FormatInt(epoch, 10)}
 }
@@ -152,28 +153,31 @@ type Txn struct {
 	Then []Write
 }
 
-// Swap returns a transaction that sets k to v if k is still at revision and all extra conditions are true. A nil v deletes k.
+// Swap returns a transaction that sets the key k to v. The transaction succeeds only if k still has the given revision and all
+// extra conditions are true. If v is nil, the key is deleted.
 func Swap(k Key, revision int64, v Value, extra ...Cond) Txn {
 	return Txn{If: append([]Cond{{k, revision}}, extra...), Then: []Write{{Key: k, Value: v}}}
 }
 
-// LeaseID identifies an etcd lease, which is unrelated to node leases. Keys attached to it are deleted when it expires.
+// LeaseID identifies an etcd lease. When the lease expires, the keys that are attached to it are deleted. These leases are
+// unrelated to node leases.
 type LeaseID int64
 
 // Store is a transactional key-value store. Implementations are safe for concurrent use.
 type Store interface {
 	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not exist.
 	Get(ctx context.Context, k Key) (Record, error)
-	// List reads all records of the families (all families when none is given) at one revision.
+	// List reads all records of the given families at one revision. If no family is given, it reads the whole store.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
-	// Commit writes t and returns its revision, or ErrConflict. ErrUnknown means that it may have been written.
+	// Commit applies the transaction and returns its revision. It returns ErrConflict if a condition is false. After ErrUnknown,
+	// the transaction may or may not have been applied.
 	Commit(ctx context.Context, t Txn) (revision int64, err error)
 	// CommitEach applies independent transactions in one request. All conditions are evaluated before any write, and no key may
-	// be written twice. errs contains nil or ErrConflict for each transaction. If err is set, nothing was written, except
-	// possibly with ErrUnknown.
+	// be written twice. The slice errs contains nil or ErrConflict for each transaction. If err is ErrUnknown, the writes may
+	// have been applied. If err is any other error, nothing was written.
 	CommitEach(ctx context.Context, ts []Txn) (revision int64, errs []error, err error)
-	// Watch delivers all changes after the given revision in order, and never splits a revision. It runs until ctx is canceled or
-	// it fails.
+	// Watch delivers all changes after the given revision, in order. The changes of one revision always arrive in the same batch.
+	// The watch runs until it fails or ctx is canceled.
 	Watch(ctx context.Context, after int64) Watch
 	// Progress asks all watches to report the current revision in an empty Changes. This is needed because other applications on
 	// the same etcd also raise the revision. The request is asynchronous and best effort.
@@ -198,7 +202,7 @@ type Watch interface {
 	Err() error
 }
 
-// Feed is the Watch that stores return. The store sends changes to Out, and finally calls End.
+// Feed is the implementation of Watch that all stores use. A store sends changes to Out, and calls End when the watch is over.
 type Feed struct {
 	Out chan Changes
 	err atomic.Pointer[error]

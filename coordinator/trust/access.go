@@ -24,20 +24,21 @@ var ErrDenied = errors.New("denied")
 type class int
 
 const (
-	// public methods need no certificate. Clients use them to obtain one.
+	// public is the class of methods that need no certificate. Clients call these methods to obtain a certificate.
 	public class = iota + 1
-	// authenticated methods accept any certificate of the cluster.
+	// authenticated is the class of methods that accept any certificate of the cluster.
 	authenticated
-	// read, write and administer need a user with at least the role viewer, editor and admin, respectively.
+	// The next three classes are for users. The class read needs at least the role viewer. The class write needs at least the
+	// role editor. The class administer needs the role admin.
 	read
 	write
 	administer
-	// nodesOnly methods need a node's certificate. This class must be higher than that of every user role.
+	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than all classes for users.
 	nodesOnly
 )
 
-// methods has the class of each method, except for those in kindMethods. A * matches all other methods of a service. Methods in
-// neither table are denied.
+// methods maps each gRPC method to the level of access that it requires. The standard methods of each kind are in kindMethods
+// instead. A * matches all other methods of a service. A method that is missing from both tables is denied.
 var methods = map[string]class{
 	"/grpc.health.v1.Health/*":                    authenticated,
 	"/grpc.reflection.v1.ServerReflection/*":      authenticated,
@@ -84,10 +85,10 @@ var methods = map[string]class{
 	"/muster.v1.ClusterService/SaveSnapshot":  administer,
 }
 
-// rank has the highest class that each user role may call.
+// rank maps each user role to the highest class of methods that the role may call.
 var rank = map[identity.Role]class{identity.RoleViewer: read, identity.RoleEditor: write, identity.RoleAdmin: administer}
 
-// kindMethods returns the class of each standard method of the declared kinds.
+// kindMethods returns the required level of access for the standard methods, such as Get and List, of all object kinds.
 var kindMethods = sync.OnceValue(func() map[string]class {
 	classes := map[string]class{}
 	for _, k := range kind.All() {
@@ -111,8 +112,9 @@ func classOf(method string) class {
 	return methods["/"+service+"/*"]
 }
 
-// Allow returns ErrDenied unless p may call a gRPC method, such as "/muster.v1.PodService/GetPod". The zero Principal is a caller
-// without a certificate. Handlers must use Caller to check that a node acts only on its own behalf.
+// Allow checks whether p may call a gRPC method, such as "/muster.v1.PodService/GetPod". It returns ErrDenied if the call is not
+// allowed. The zero Principal is a caller without a certificate. Handlers must also use Authority.Caller to check that a node
+// acts only on its own behalf.
 func Allow(p identity.Principal, method string) error {
 	c := classOf(method)
 	switch {
@@ -132,7 +134,8 @@ func Allow(p identity.Principal, method string) error {
 
 type principalKey struct{}
 
-// Principal returns the caller that the interceptors from Access stored in ctx. It is zero for a caller without a certificate.
+// Principal returns the caller's identity, or the zero value if the caller has no certificate. The interceptors returned by
+// Access store this identity in ctx.
 func Principal(ctx context.Context) identity.Principal {
 	p, _ := ctx.Value(principalKey{}).(identity.Principal)
 	return p
@@ -177,8 +180,9 @@ func authorize(ctx context.Context, method string) (context.Context, error) {
 	return context.WithValue(ctx, principalKey{}, p), nil
 }
 
-// Access returns interceptors that authorize every call. They log denied calls and unary calls that change state with Audit. They
-// return ErrDenied as a Go error, so they must run inside the interceptors that convert errors.
+// Access returns interceptors that authorize every call. They write an audit log entry for denied calls, and for unary calls that
+// change state. They return ErrDenied as a plain Go error, so they must run inside the interceptors that convert errors to gRPC
+// statuses.
 func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {
@@ -205,7 +209,7 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 			failed(ctx, info.FullMethod, nil, err)
 			return err
 		}
-		// Handlers of client streams call Audit themselves, because the first message names the target.
+		// For a client stream, the handler calls Audit itself. The target of the call is known only after the first message has arrived.
 		if c := classOf(info.FullMethod); !info.IsClientStream && (c == write || c == administer) {
 			Audit(ctx, log, info.FullMethod, nil, nil)
 		}

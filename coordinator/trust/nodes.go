@@ -36,15 +36,17 @@ func NodeOf(k store.Key) (node string, ok bool) {
 	return strings.CutPrefix(k.Name, nodePrefix)
 }
 
-// nodeRecord is the content of a "node.NAME" record. Each join and each deletion of a node starts a new series of certificates
-// and revokes all earlier series. Nodes that joined before series were introduced have no record and use series 0.
+// nodeRecord is the content of a "node.NAME" record. Each certificate of a node contains a series number. When the node joins or
+// is deleted, Series increases, which revokes all certificates with a lower number. Nodes that joined before this mechanism
+// existed have no record, and use the number 0.
 type nodeRecord struct {
 	Series int64 `json:"series"`
 	// Expires is the time when all certificates of a deleted node have expired. It is zero while the name is in use.
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// next returns the number of the next series. It is based on the time, so that it increases even if the record was deleted.
+// next returns the next series number for the node's certificates. The number is based on the current time, so that it increases
+// even if the record was deleted.
 func (r nodeRecord) next(now time.Time) int64 { return max(r.Series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -75,7 +77,8 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 	return nodeRecord{Series: r.next(now), Expires: now.Add(nodeLife)}.write(node)
 }
 
-// Follow sets the source of current store views in which revocations are looked up. It must be called before serving requests.
+// Follow sets the function that returns the current view of the store. The Authority uses that view to check for revoked
+// certificates. Call Follow before serving requests.
 func (a *Authority) Follow(view func() *store.View) { a.view = view }
 
 // checkRevoked returns ErrRevoked if p is a node with a revoked certificate.
@@ -128,12 +131,13 @@ func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, re
 	return r, rec.Revision, exists, err
 }
 
-// nodeObjects returns the keys of a node's records. The node exists if any of them does.
+// nodeObjects returns the keys of a node's records. The node exists if at least one of these records exists.
 func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeFacts, Name: name}}
 }
 
-// startSeries adds the start of a new certificate series to t. It returns ErrNodeExists if the name is in use.
+// startSeries chooses a new series number for the node's certificates, and adds a write of that number to the transaction t. It
+// returns ErrNodeExists if the node name is in use.
 func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {

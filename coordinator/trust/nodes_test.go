@@ -91,7 +91,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	// Wait until the cache has the new series.
+	// Wait until the cache contains the record that Join has written.
 	rec, err := c.store.Get(c.t.Context(), nodeKey(node))
 	if err == nil {
 		err = c.cache.Wait(c.t.Context(), rec.Revision)
@@ -99,7 +99,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 	return m, err
 }
 
-// caller returns the error of Caller for a call from m.
+// caller simulates a call from the machine m, and returns the error from Authority.Caller.
 func (c *cluster) caller(m machine) error {
 	_, err := c.Caller(context.WithValue(c.t.Context(), principalKey{}, m.principal))
 	return err

@@ -37,7 +37,8 @@ func LoadSecretKey(dir string) (*SecretKey, error) {
 	return k, k.Save()
 }
 
-// FindSecretKey reads the key from a data directory. If there is none, it generates a key, and the caller must call Save before Seal.
+// FindSecretKey reads the key from a data directory. If the file is missing, it generates a key in memory. The caller must then
+// call Save before it encrypts anything.
 func FindSecretKey(dir string) (*SecretKey, error) {
 	path := filepath.Join(dir, SecretKeyFile)
 	text, err := os.ReadFile(path)
@@ -85,7 +86,7 @@ func (k *SecretKey) Save() error {
 	return nil
 }
 
-// Seal encrypts plain. The store path is authenticated, so Open fails for any other path.
+// Seal encrypts the given plaintext. It ties the result to the record's path in the store, so Open fails for any other path.
 func (k *SecretKey) Seal(path string, plain []byte) (sealed []byte, keyID string, err error) {
 	nonce := make([]byte, k.aead.NonceSize())
 	if _, err := rand.Read(nonce); err != nil {

@@ -29,7 +29,7 @@ const (
 	MaxTokens = 1000
 )
 
-// Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so it learns nothing about the token.
+// Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so that the error reveals nothing about the token.
 var (
 	// ErrTokenUnknown means that there is no such token, or that the secret is wrong.
 	ErrTokenUnknown = errors.New("token is not known here")
@@ -68,7 +68,8 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
-	// Users has a hash of the client's name and public key for each use. A client can retry with the same key without consuming a use.
+	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
+	// with the same key, the retry does not count as another use.
 	Users []string `json:"users,omitempty"`
 }
 
@@ -78,8 +79,8 @@ const tokenPrefix = "token."
 
 func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name: tokenPrefix + id} }
 
-// Create returns a new token, including its secret. Only a hash of the secret is stored. A zero ttl or uses selects the default.
-// Create also deletes expired tokens.
+// Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
+// zero, the default applies. Create also deletes expired tokens.
 func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int) (string, error) {
 	ttl, uses = cmp.Or(ttl, DefaultTTL), cmp.Or(uses, DefaultUses)
 	switch {
@@ -144,9 +145,11 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// Join exchanges a node token for the certificate of a new node, and revokes earlier certificates for that name. cert and ca are
-// DER-encoded. The use is stored before signing, so concurrent joins can't exceed the token's limit. A retry with the same key is
-// allowed.
+// Join exchanges a node token for the certificate of a new node. It revokes all earlier certificates for that node name. Both
+// returned certificates are DER-encoded.
+//
+// Join records the use of the token before it signs the certificate, so concurrent joins can't exceed the token's limit. A client
+// may retry with the same key.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error) {
 	if err := checkNodeName(node); err != nil {
 		return nil, nil, err
@@ -201,8 +204,8 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err er
 	return a.signNode(principal(ctx), req)
 }
 
-// Review validates a bearer token for the calling node. It accepts only viewer tokens. Nodes can read the tokens that they
-// receive, so monitoring must not use a more powerful role.
+// Review validates a bearer token that the calling node has received. It accepts only tokens with the role viewer. A node could
+// misuse any token that it receives, so monitoring tools must not send more powerful tokens.
 func (a *Authority) Review(ctx context.Context, token string) error {
 	if _, err := a.Caller(ctx); err != nil {
 		return err
@@ -217,7 +220,7 @@ func (a *Authority) Review(ctx context.Context, token string) error {
 	return err
 }
 
-// Bearer authenticates the bearer token of an HTTPS request without consuming a use. It rejects node tokens.
+// Bearer authenticates the bearer token of an HTTPS request. This does not reduce the token's remaining uses. It rejects node tokens.
 func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principal, error) {
 	t, err := identity.ParseToken(token)
 	if err != nil {
@@ -257,8 +260,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for the key in csr, and returns the token's role. If extend is not nil, it can add to the
-// transaction or reject the request.
+// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback extend can add
+// conditions and writes to the transaction, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
 ) (identity.Role, error) {
@@ -289,8 +292,8 @@ func (a *Authority) redeem(
 	return role, err
 }
 
-// checkToken verifies the secret and that the token is neither revoked nor expired. It checks the secret first, to hide the
-// token's state from unauthenticated callers.
+// checkToken verifies the secret, and then checks whether the token is revoked or expired. In this order, a caller with a wrong
+// secret learns nothing about the token's state.
 func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	sum := sha256.Sum256([]byte(secret))
 	switch {
@@ -304,8 +307,8 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// updateToken reads a token, lets f modify it and add to the transaction, and writes it back. It starts over after a conflict or
-// an unknown outcome, so f must be idempotent.
+// updateToken reads a token, passes it to the callback f, and writes it back. The callback may modify the token and extend the
+// transaction. After a conflict or an unknown outcome, all steps are repeated, so the callback must be idempotent.
 func (a *Authority) updateToken(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
 	if !identity.ValidTokenID(id) {
 		return ErrTokenUnknown

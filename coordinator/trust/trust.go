@@ -76,8 +76,8 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 }
 
-// Open loads the cluster's CA from the store and creates it if necessary. Concurrent callers get the same CA. If now is nil,
-// time.Now is used.
+// Open loads the cluster's CA from the store and creates it if necessary. Concurrent callers get the same CA. The parameter now
+// is the clock, and defaults to time.Now if it is nil.
 func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
 	if now == nil {
 		now = time.Now
@@ -171,8 +171,8 @@ func (a *Authority) GossipKey() []byte { return slices.Clone(a.gossip) }
 // ClusterID returns the first 16 hex digits of the CA's hash.
 func (a *Authority) ClusterID() string { return identity.CAHash(a.ca)[:16] }
 
-// IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for hosts (DNS names or IP
-// addresses), "localhost" and the loopback addresses.
+// IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for the given hosts, which
+// are DNS names or IP addresses. It is also valid for "localhost" and the loopback addresses.
 func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Credentials, error) {
 	if err := checkNodeName(name); err != nil {
 		return nil, fmt.Errorf("coordinator %q: %w", name, err)
@@ -220,7 +220,8 @@ func (a *Authority) issue(p identity.Principal, template *x509.Certificate, life
 func (a *Authority) signNode(node identity.Principal, csr *x509.CertificateRequest) ([]byte, error) {
 	template := &x509.Certificate{
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-		// Omit the plain name and IP addresses. Otherwise a node named after a coordinator's host could impersonate it.
+		// Do not include the bare node name or any IP address. Otherwise a node could impersonate a coordinator by joining under
+		// the coordinator's host name.
 		DNSNames: []string{node.Name + "." + identity.AnyNode, identity.AnyNode},
 	}
 	return a.sign(node, template, csr.PublicKey, nodeLife)

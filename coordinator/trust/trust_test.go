@@ -526,7 +526,8 @@ func TestAllowByRole(t *testing.T) {
 	}
 }
 
-// The classes are spelled out here so that a change to a kind's declaration can't widen access unnoticed.
+// This test lists the expected access class of each method explicitly. It therefore fails if a change to a kind's declaration
+// grants more access by accident.
 func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 	got := map[string]class{}
 	for _, pkg := range []protoreflect.FullName{"muster.v1", agentv1.File_muster_agent_v1_session_proto.Package()} {

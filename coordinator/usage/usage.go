@@ -32,7 +32,7 @@ type Report struct {
 	Window                      time.Duration
 	Machine, Agent, Supervisors spec.Usage
 	Probes                      spec.ProbeLateness
-	// Containers is sorted by UID in Put.
+	// Containers lists the usage of each container. Table.Put sorts it by UID.
 	Containers []Container
 }
 

@@ -179,7 +179,7 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 	s := etcdtest.Start(t, etcdtest.Config{})
 	db := connect(t, configFor(s))
 	key := store.Key{Family: store.Config, Name: "a"}
-	revision := int64(0) // the last revision read; a delayed write must conflict with newer ones
+	revision := int64(0) // each write is conditional on this revision, so that a delayed write fails
 	var took time.Duration
 	put := func(text string) error {
 		began := time.Now()

@@ -19,8 +19,8 @@ type Raw struct {
 	Revision, Created, Version int64
 }
 
-// Copy reads all records at one revision. It passes that revision to the first callback, and then every record to the second, in
-// key order. It fails with store.ErrCompacted if the revision is compacted before the copy is complete.
+// Copy reads all records at one revision. It passes that revision to the first callback. It then passes every record to the
+// second callback, in key order. It fails with store.ErrCompacted if the revision is compacted before the copy is complete.
 func (s *Store) Copy(ctx context.Context, begin func(revision int64) error, each func(Raw) error) error {
 	first := true
 	_, err := s.read(ctx, []string{root}, copyPage, func(revision int64, kvs []*mvccpb.KeyValue) (err error) {

@@ -31,7 +31,8 @@ import (
 // startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
-// etcd is normally ready after 0.1 s. After fillPause, fillLog checks for a gap in the Raft log and fills fillBatch entries at a time.
+// etcd is normally ready after 0.1 s. If it is still not ready after fillPause, fillLog checks for a gap in the Raft log. It
+// fills the gap in batches of fillBatch entries.
 const (
 	fillPause = 500 * time.Millisecond
 	fillBatch = 1000
@@ -45,7 +46,7 @@ type Config struct {
 	QuotaBytes int64
 	// UnsafeNoSync disables fsync. Use it only in tests.
 	UnsafeNoSync bool
-	// ListFirst preloads all records while etcd starts, which speeds up the first full List.
+	// If ListFirst is true, all records are loaded while etcd starts. This speeds up the first call of List for the whole store.
 	ListFirst bool
 	Codec     Codec
 	Log       *slog.Logger
@@ -82,7 +83,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
 	ec.QuotaBackendBytes = cfg.QuotaBytes
-	ec.MaxWalFiles = 1                 // there are no followers to catch up, and etcd reads all WAL files at start-up
+	ec.MaxWalFiles = 1                 // no other member needs old WAL files, and etcd reads all of them at start-up
 	ec.TickMs, ec.ElectionMs = 10, 100 // a single member then elects itself in 0.1 s instead of 1 s
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
@@ -135,7 +136,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
-	// Restarting the coordinator is the way to recover a full store after deleting objects.
+	// If the store is full, users delete objects and then restart the coordinator. Reclaim the freed space now.
 	if errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
 			cfg.Log.Warn("store is full", "err", err)
@@ -144,9 +145,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	return s, nil
 }
 
-// fillLog repairs a Raft log that ends before the database's applied index, which happens if a disk loses confirmed writes. etcd
-// treats new entries up to that index as already applied and never answers them, so start-up would take minutes. fillLog fills
-// the gap with no-op entries.
+// fillLog repairs a Raft log that ends before the last entry that was applied to the database. This happens if a disk loses
+// writes that it has confirmed. etcd then assumes that new entries in the gap were already applied, and never answers their
+// requests. Start-up would take minutes. To avoid this, fillLog fills the gap with entries that change nothing.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
 	for warned := false; wake.Sleep(ctx, fillPause); {
 		end := s.CommittedIndex()
@@ -175,7 +176,7 @@ type zapToSlog struct {
 	handler slog.Handler
 	min     zapcore.Level
 	fields  []zapcore.Field
-	// stopping suppresses warnings during shutdown, which are only about canceled requests.
+	// stopping is true during shutdown. Warnings are then suppressed, because they only report canceled requests.
 	stopping *atomic.Bool
 }
 

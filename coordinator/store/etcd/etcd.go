@@ -37,8 +37,8 @@ const (
 	requestTimeout = 10 * time.Second
 	// reclaimTimeout limits Reclaim, except for the defragmentation, which cannot be interrupted.
 	reclaimTimeout = 2 * time.Minute
-	// listPage and embeddedPage are the page sizes of List for an external and an embedded etcd. They are large because etcd
-	// counts all remaining keys for every page.
+	// listPage is the number of records per request when List reads from an external etcd. embeddedPage is the same for the
+	// embedded etcd. Both are large, because etcd counts all remaining keys on every request.
 	listPage, embeddedPage = 20_000, 100_000
 	// decodeBatch is the number of records that one goroutine decodes.
 	decodeBatch = 1000
@@ -70,7 +70,7 @@ type Store struct {
 
 var _ store.Store = (*Store)(nil)
 
-// NewFromClient returns a store that uses c and closes it in Close.
+// NewFromClient returns a store that uses the client c. Closing the store also closes the client.
 func NewFromClient(c *clientv3.Client, codec Codec, log *slog.Logger) *Store {
 	s := &Store{client: c, codec: codec, log: log, page: listPage, stopping: &atomic.Bool{}}
 	s.closed, s.close = context.WithCancel(context.Background())
@@ -112,7 +112,7 @@ func (s *Store) requestContext(ctx context.Context) (context.Context, context.Ca
 
 func path(k store.Key) string { return root + k.String() }
 
-// parse is the inverse of path. It returns false for keys in any other format.
+// parse converts an etcd key to a store.Key. It is the inverse of the function path, and returns false for keys in any other format.
 func parse(p string) (store.Key, bool) {
 	rest, ok := strings.CutPrefix(p, root)
 	if !ok {
@@ -128,7 +128,7 @@ func parse(p string) (store.Key, bool) {
 	return store.Key{}, false
 }
 
-// mapError converts an etcd error to a store error. Set write if the request may have modified data.
+// mapError converts an etcd error to a store error. The parameter write must be true if the request may have modified data.
 func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	switch {
 	case s.closed.Err() != nil:
@@ -149,7 +149,8 @@ func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	return err
 }
 
-// ambiguous reports whether a write that failed with err may have been applied, or may still be.
+// ambiguous reports whether the outcome of a write that failed with err is unknown. Such a write may have been applied already,
+// or may be applied later.
 func ambiguous(err error) bool {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return true
@@ -174,8 +175,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns a replacement for a record that cannot be decoded. It returns nil if the coordinator must not run without
-// the record, because the record affects where pods run or users cannot replace it.
+// placeholder returns a replacement for a record that cannot be decoded. It returns nil if the coordinator needs the real record.
+// That is the case if the record affects where pods run, or if users cannot replace it.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -248,7 +249,7 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-// decodeAll decodes kvs into out. It leaves the zero Record for keys that parse rejects.
+// decodeAll decodes each element of kvs into the same position of the slice out. If a key has an unknown format, its Record stays zero.
 func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error) {
 	for i, kv := range kvs {
 		if k, ok := parse(string(kv.Key)); ok && err == nil {
@@ -258,7 +259,8 @@ func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error
 	return err
 }
 
-// read lists the keys under the prefixes and passes each page to the callback. All pages come from one revision, which read returns.
+// read lists the keys under the prefixes and passes each page to the callback. It reads all pages at the same revision, and
+// returns that revision.
 func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
 	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
@@ -426,8 +428,8 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 // markKey is the key that Progress writes if etcd's progress notifications are unreliable.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
-// Progress implements store.Store. Old etcd versions can send a progress notification ahead of earlier events. With those,
-// Progress writes markKey instead, which reaches the watches in order.
+// Progress implements store.Store. Old etcd versions can send a progress notification before they have sent all earlier events.
+// With those versions, Progress writes markKey instead. That write reaches the watches in the correct order.
 func (s *Store) Progress(ctx context.Context) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
@@ -454,18 +456,20 @@ func (s *Store) Progress(ctx context.Context) error {
 	return nil
 }
 
-// fix maps minor versions of etcd 3 to the first patch release with a bug fix. All later minor versions include the fix.
+// fix describes which etcd versions contain a certain bug fix. It maps each minor version of etcd 3 to the first patch release
+// with the fix. Minor versions that are newer than all listed versions always contain the fix.
 type fix map[int]int
 
 var (
-	// With the fix progressInOrder, etcd answers a progress request only after all earlier events (etcd issue 15220). Kubernetes
-	// also relies on this.
+	// progressInOrder is the fix for etcd issue 15220. With it, etcd answers a progress request only after it has sent all
+	// earlier events. Kubernetes also relies on this.
 	progressInOrder = fix{4: 31, 5: 13}
-	// With the fix freshReads, a member that was paused or deposed never returns stale data to a linearizable read (etcd issue 20418).
+	// freshReads is the fix for etcd issue 20418. With it, a linearizable read never returns stale data, even from a member that
+	// was paused or has lost its leadership.
 	freshReads = fix{4: 42, 5: 28, 6: 9}
 )
 
-// in reports whether a version of etcd has the fix.
+// in reports whether the given etcd version contains the bug fix f.
 func (f fix) in(version string) bool {
 	var major, minor, patch int
 	if _, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch); err != nil {
@@ -526,8 +530,8 @@ func (s *Store) Writable(ctx context.Context) error {
 	return nil
 }
 
-// UsedBytes returns how much of its quota an embedded store uses. Free pages don't count, because etcd reuses them, unless the
-// store has already become read-only.
+// UsedBytes returns how much of its quota an embedded store uses. Free pages are normally not counted, because etcd reuses them.
+// They are counted once the store has become read-only.
 func (s *Store) UsedBytes() int64 {
 	if len(s.server.Server.Alarms()) > 0 {
 		return s.server.Server.Backend().Size()

@@ -27,7 +27,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// jsonCodec is enough for the records that the suite writes.
+// jsonCodec is a minimal Codec. It supports only the records that the conformance suite writes.
 type jsonCodec struct{}
 
 func (jsonCodec) Encode(v any) ([]byte, error) {
@@ -76,7 +76,7 @@ func TestEmbeddedEtcdConforms(t *testing.T) {
 	})
 }
 
-// ignoresCancel responds even if the context is canceled, as etcd occasionally does.
+// ignoresCancel is a client that returns a response even if the context is canceled. The real etcd occasionally does this.
 type ignoresCancel struct{ clientv3.KV }
 
 func (d ignoresCancel) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
@@ -148,7 +148,7 @@ func TestUsedBytesFallAfterCompaction(t *testing.T) {
 	if _, err := s.client.Compact(t.Context(), put(1)); err != nil {
 		t.Fatal(err)
 	}
-	for start := time.Now(); s.UsedBytes() >= before/2; put(1) { // later commits release the pages
+	for start := time.Now(); s.UsedBytes() >= before/2; put(1) { // etcd frees the database pages only during later commits
 		if time.Since(start) > 20*time.Second {
 			t.Fatalf("the store uses %d bytes, and used %d before", s.UsedBytes(), before)
 		}

@@ -15,7 +15,8 @@ import (
 )
 
 // Fill creates an etcd data directory that contains the given records with their original revisions. The newest record must have
-// exactly the given revision, and all earlier history is marked as compacted. dir must not exist, and is unusable after an error.
+// exactly the given revision. All earlier history is marked as compacted. The directory must not exist yet. If Fill fails, the
+// directory is unusable.
 func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, records func(put func(Raw) error) error) error {
 	// Let etcd initialize an empty database, and then write the records directly into the file.
 	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log}) }

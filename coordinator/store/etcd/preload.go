@@ -24,11 +24,12 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// preload contains the records read directly from etcd's database file. They are decoded on all CPUs while etcd starts on one.
-// For a large store, this is faster than listing the records through etcd afterwards.
+// preload contains records that were read directly from etcd's database file. They are decoded on all CPUs while etcd starts,
+// which itself uses only one CPU. For a large store, this is faster than listing the records through etcd afterwards.
 type preload struct {
 	codec Codec
-	// revision is the latest revision in the file. applied is the index of the last Raft entry applied to it.
+	// revision is the latest revision in the file. The field applied is the index of the last Raft entry that etcd has applied to
+	// the file.
 	revision int64
 	applied  uint64
 	seed     maphash.Seed
@@ -139,7 +140,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 // pageOf returns the number of the memory page that contains a key of the mapped file.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
-// findable reports whether a lookup through the branch pages finds the key.
+// findable reports whether a normal lookup finds the key. Such a lookup depends on the inner pages of the B+ tree, which may be corrupt.
 func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
 // entryOf parses a database entry without copying it.
@@ -225,8 +226,8 @@ func (f *preload) stop() {
 	_ = f.reading.Wait() // the result is discarded
 }
 
-// listPreloaded returns all records, by combining the preload with the writes since start-up. It works only once, and fails if
-// there is a concurrent write. The caller then falls back to a normal list.
+// listPreloaded returns all records. It combines the preloaded records with the writes since start-up. It works only once, and
+// fails if there is a concurrent write. If it fails, the caller lists the records through etcd instead.
 func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error) {
 	s.mu.Lock()
 	f := s.preload

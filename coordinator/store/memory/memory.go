@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// history is how many revisions a watch may start in the past; older ones are compacted.
+// history is the number of past revisions that are kept for watches. Older revisions are compacted.
 const history = 10000
 
 // Store keeps records in memory. Create it with New.

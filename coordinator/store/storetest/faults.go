@@ -27,7 +27,7 @@ const (
 // Call describes an intercepted call.
 type Call struct {
 	Op Op
-	// Key is set for Get, Txns for Commit and CommitEach, and Lease for KeepAlive and Revoke.
+	// Key is set for Get. Txns is set for Commit and CommitEach. Lease is set for KeepAlive and Revoke.
 	Key   store.Key
 	Txns  []store.Txn
 	Lease store.LeaseID
@@ -39,9 +39,9 @@ type Fault struct {
 	Delay time.Duration
 	// Refuse, if set, is returned without calling the store.
 	Refuse error
-	// Unanswered executes the call but returns ErrUnknown.
+	// If Unanswered is true, the call is executed, but the caller gets ErrUnknown.
 	Unanswered bool
-	// Late delays the execution of an Unanswered call until this long after it has returned.
+	// Late applies only if Unanswered is true. The caller gets its error first, and the call is executed after this delay.
 	Late time.Duration
 }
 
@@ -66,7 +66,8 @@ func NewFaults(s store.Store) *Faults {
 	return &Faults{inner: s, done: make(chan struct{}), decide: func(Call) Fault { return Fault{} }, breaker: make(chan struct{})}
 }
 
-// On sets the function that chooses the fault for each call. Nil disables faults. decide runs under a lock and must not call the store.
+// On sets the callback that chooses the fault for each call. A nil callback disables faults. The callback runs under a lock and
+// must not call the store.
 func (f *Faults) On(decide func(Call) Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,7 +133,7 @@ func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Conte
 	return none, fmt.Errorf("%s: the answer was lost: %w", c.Op, store.ErrUnknown)
 }
 
-// injectErr is inject for calls that return only an error.
+// injectErr is like inject, but for calls that return only an error.
 func injectErr(ctx context.Context, f *Faults, c Call, do func(context.Context) error) error {
 	_, err := inject(ctx, f, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, do(ctx) })
 	return err
@@ -220,7 +221,7 @@ func (f *Faults) Writable(ctx context.Context) error {
 // Progress implements store.Store.
 func (f *Faults) Progress(ctx context.Context) error { return f.inner.Progress(ctx) }
 
-// Close implements store.Store. It discards Late calls that have not run yet.
+// Close implements store.Store. It discards calls that are still delayed by Fault.Late.
 func (f *Faults) Close() error {
 	f.mu.Lock()
 	if !f.closed {
@@ -244,7 +245,7 @@ func (f *Faults) Watch(ctx context.Context, after int64) store.Watch {
 		w.End(store.ErrClosed)
 		return w
 	}
-	f.running.Go(func() { // ends with ctx, the store or BreakWatches
+	f.running.Go(func() { // exits when ctx is canceled, the store is closed or BreakWatches is called
 		defer cancel()
 		w.End(w.run(ctx))
 	})
@@ -276,7 +277,8 @@ func (w *faultyWatch) run(ctx context.Context) error {
 	}
 }
 
-// deliver sends changes as soon as watches are not paused. over is true if the watch ended first.
+// deliver sends the changes to the watcher. While watches are paused, it waits. The second result is true if the watch ended
+// before the changes were sent.
 func (w *faultyWatch) deliver(ctx context.Context, changes store.Changes) (err error, over bool) {
 	for {
 		w.faults.mu.Lock()

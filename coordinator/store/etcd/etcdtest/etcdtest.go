@@ -26,7 +26,8 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 )
 
-// serverEnv makes the test binary run as a server. Its value is "DIR LISTEN QUOTA CERT KEY CA", with "-" for the files if TLS is off.
+// serverEnv is the environment variable that makes the test binary run as a server. Its value has the form "DIR LISTEN QUOTA CERT
+// KEY CA". Without TLS, the last three fields are "-".
 const serverEnv = "MUSTER_TEST_ETCD"
 
 // Main must be called from TestMain. In a server process, it runs etcd and never returns.
@@ -207,7 +208,7 @@ func (s *Server) certificates() {
 	s.CA = s.Cert
 }
 
-// Until polls ok until it returns true. It fails the test after 20 s.
+// Until calls the function ok repeatedly until it returns true. It fails the test after 20 s.
 func Until(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(50 * time.Millisecond) {
