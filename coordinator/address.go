@@ -44,14 +44,15 @@ func (r *run) chooseAddresses() (err error) {
 	return nil
 }
 
-// pinPorts writes the ports in use into the configuration, so that the next run reuses them even if port 0 was configured.
+// pinPorts writes the ports that are in use into the configuration. If the coordinator restarts within this process, it therefore
+// keeps its ports, even if port 0 was configured.
 func (r *run) pinPorts() {
 	r.cfg.Listen = withPort(r.cfg.Listen, r.addresses.Listen)
 	r.cfg.HTTPListen = withPort(r.cfg.HTTPListen, r.addresses.HTTP)
 	r.cfg.GossipListen = withPort(r.cfg.GossipListen, r.addresses.Gossip)
 }
 
-// withPort returns the address listen with its port replaced by the port of used.
+// withPort combines the host of the first address with the port of the second address.
 func withPort(listen, used string) string {
 	host, _, err := net.SplitHostPort(listen)
 	_, port, err2 := net.SplitHostPort(used)
@@ -70,11 +71,11 @@ var errAddressChanged = errors.New("the address of this machine has changed")
 // addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
 const addressCheckInterval = 2 * time.Second
 
-// watchAddress returns errAddressChanged when another address has replaced the advertised one.
+// watchAddress returns errAddressChanged when the machine has a new address in place of the advertised address.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
-		find = localaddr.Routed // during a network outage, the only address left may belong to a container bridge
+		find = localaddr.Routed // during a network outage, localaddr.Own might return the address of a container bridge
 	}
 	for wake.Sleep(ctx, addressCheckInterval) {
 		if present, _ := localaddr.Find(advertised); present && advertised != loopback {

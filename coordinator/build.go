@@ -32,7 +32,7 @@ import (
 
 func (r *run) buildLeases() (err error) {
 	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
-	if r.claim != nil { // with the embedded etcd, the directory lock already excludes other coordinators
+	if r.claim != nil { // an embedded etcd needs no claim, because the lock on the data directory excludes other coordinators
 		cfg.Certain = r.claim.Valid
 	}
 	r.leases, err = lease.New(cfg, r.store, r.cache, r.log)
@@ -143,7 +143,8 @@ func (r *run) buildAPI() error {
 	return nil
 }
 
-// podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, it has no vowels, so it cannot form words.
+// podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, the suffix has no vowels, so that
+// it cannot form words.
 func podNameSuffix() string {
 	const letters = "bcdfghjklmnpqrstvwxz2456789"
 	b := make([]byte, 5)

@@ -36,7 +36,8 @@ type Heap interface {
 	// BeginStartup is called before the store is loaded, with the size of the database file in
 	// bytes. The size is 0 for a new or external store.
 	BeginStartup(store int64)
-	// EndStartup is called when start-up is over: one minute after the coordinator began to serve, or immediately if it has no nodes.
+	// EndStartup is called one minute after the coordinator begins to serve. If the cluster has no nodes, it is called without
+	// this delay.
 	EndStartup()
 }
 
@@ -46,8 +47,8 @@ type Config struct {
 	DataDir string
 	// Listen is the address of the gRPC server, HTTPListen serves metrics and health checks over HTTPS, and GossipListen is for gossip.
 	Listen, HTTPListen, GossipListen string
-	// Advertise is the host that agents connect to. It defaults to the host of Listen, then to the source address of the default
-	// route, then to the machine's only address.
+	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
+	// address of the default route is used. Without such a route, the machine's only address is used.
 	Advertise string
 	// Name is the coordinator's gossip name. It defaults to "coordinator-" followed by the hostname.
 	Name string
@@ -64,9 +65,9 @@ type Config struct {
 	Etcd *etcd.ClientConfig
 	// Snapshots configures periodic snapshots. The default directory is DataDir/snapshots.
 	Snapshots snapshot.Schedule
-	// OpenMetrics serves metrics and health checks without authentication.
+	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
-	// Heap may be nil.
+	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
 	Log  *slog.Logger
 }
@@ -108,8 +109,8 @@ func New(cfg Config) (*Coordinator, error) {
 }
 
 // Run serves until ctx is canceled, and then shuts down within 10 s. With an external etcd, it first waits until no other
-// coordinator is active. Run restarts all components if the claim on the external etcd is lost or if the machine's address
-// changes.
+// coordinator is active. Run restarts all components if this coordinator loses its exclusive right to use the external etcd, or
+// if the machine's address changes.
 func (c *Coordinator) Run(ctx context.Context) error {
 	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
 	if err != nil {

@@ -153,7 +153,7 @@ func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
 	if name(elsewhere, "here") == first {
 		t.Errorf("a copy on this machine has the same identity %q", first)
 	}
-	if name(dir, "there") == first { // a cloned disk image has the same location and ID
+	if name(dir, "there") == first { // simulates a cloned disk image, where only the boot ID differs
 		t.Errorf("a copy on another machine has the same identity %q", first)
 	}
 }

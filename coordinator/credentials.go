@@ -31,9 +31,10 @@ func (r *run) issueCertificate() (err error) {
 
 func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA(), &r.certificate) }
 
-// rotateCertificate renews the server certificate after two thirds of its lifetime, or if the clock was set back to before its start.
+// rotateCertificate renews the server certificate after two thirds of its lifetime. It also renews the certificate if the clock
+// was set back so far that the certificate is not valid yet.
 func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
-	for wake.Sleep(ctx, time.Minute) { // poll, because a long timer would miss a clock change or a suspend
+	for wake.Sleep(ctx, time.Minute) { // poll, because a long timer would not notice that the clock was set or the machine was suspended
 		now, cert := time.Now(), h.Get()
 		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
 			continue

@@ -22,7 +22,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/")
 
-// A configFile describes an example file in deploy/. given lists the settings that the user must fill in.
+// A configFile describes an example file in deploy/. The field "given" lists the settings that the user must fill in.
 type configFile struct {
 	command string
 	head    string
@@ -56,7 +56,7 @@ func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 	flags := pflag.NewFlagSet(f.command, pflag.ContinueOnError)
 	cmd, _, _ := newRoot(cli.ProcessEnv()).Find([]string{f.command})
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if flag.Name != "config-file" && flag.Name != "print-config" { // config.Add declares these two
+		if flag.Name != "config-file" && flag.Name != "print-config" { // config.Add declares these two flags
 			flags.AddFlag(flag)
 		}
 	})
@@ -148,7 +148,8 @@ func TestServersAcceptConfigFiles(t *testing.T) {
 	}
 }
 
-// write generates the file from the flags and their help: first the given settings, then all others commented out.
+// write generates the example file from the flags and their help texts. The settings in f.given come first. All other settings
+// follow as comments.
 func (f configFile) write(w io.Writer) {
 	flags, _ := f.settings()
 	comment(w, f.head)

@@ -56,7 +56,7 @@ type Sessions interface {
 	Connected(node string) bool
 	// Ask sends a request to a node's agent and calls receive for each part of the response.
 	Ask(ctx context.Context, node string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error
-	// Exec is like Ask for interactive requests. It also forwards the messages from input to the agent.
+	// Exec is like Ask, but for interactive requests. It also forwards the messages from the input channel to the agent.
 	Exec(
 		ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
 	) error
@@ -68,19 +68,19 @@ type Leader interface {
 	Frozen() string
 	// Resume unfreezes failover and reports whether it was frozen.
 	Resume() bool
-	// Move moves a pod to another node. acceptRisk allows the move even if the old instance may still run.
+	// Move moves a pod to another node. If acceptRisk is true, the pod moves even if its old instance may still be running.
 	Move(ctx context.Context, pod spec.ObjectName, acceptRisk bool) error
-	// Forget removes the binding of a deleted pod without waiting for the fence.
+	// Forget removes the binding of a deleted pod. It does not wait until the pod is known to have stopped.
 	Forget(ctx context.Context, pod spec.ObjectName) error
 	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
-	// Evict starts moving a bare pod. It commits txn in the same transaction.
+	// Evict starts to move a pod that has no owner. It commits txn atomically with its own writes.
 	Evict(ctx context.Context, pod *fleet.Pod, txn store.Txn) error
 	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
-	// DryRun returns the node that a new pod would get now, or the reason why no node fits.
+	// DryRun returns the node on which a new pod would be placed now. If no node fits, it returns the reason.
 	DryRun(pod *spec.Pod) (node, why string)
-	// ExplainNodes returns an entry for each node, with the reason if the pod does not fit there.
+	// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 	ExplainNodes(pod *spec.Pod) []placement.Refusal
 }
 
@@ -106,7 +106,7 @@ type Deps struct {
 	// ResumeRestarts releases the deferred restarts of the Deployment with this UID and reports whether there were any.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// RestoreWarning explains why scheduling is paused after a restore, or returns "". It may be nil.
+	// RestoreWarning returns the reason why scheduling is paused after a restore, or "" if it is not paused. The field may be nil.
 	RestoreWarning func() string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
@@ -153,7 +153,7 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterClusterServiceServer(s, &clusterService{API: a})
 }
 
-// handlers returns the standard methods of a kind. A kind without behaviour of its own needs no case here.
+// handlers returns the implementations of the standard methods for a kind. Only kinds with special behaviour need a case in the switch.
 func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	switch k {
 	case kind.Pod:
@@ -200,7 +200,8 @@ func selector(s string) (spec.Selector, error) {
 	return sel, nil
 }
 
-// commit applies writes in one transaction if the key of the first write is still at revision. It returns the new revision.
+// commit applies the writes in one transaction and returns the new revision. It fails unless the record at writes[0].Key still
+// has the given revision.
 func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write) (int64, error) {
 	key := writes[0].Key
 	rev, err := a.deps.Store.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
@@ -214,10 +215,11 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 	return rev, nil
 }
 
-// deleteTries limits the attempts of a deletion that conflicts with concurrent writes.
+// deleteTries is how often a deletion is tried at most if it conflicts with concurrent writes.
 const deleteTries = 8
 
-// retryOnConflict repeats remove while it conflicts with other writes. This is safe because delete requests name no revision.
+// retryOnConflict calls the function remove, and calls it again if it conflicts with another write. Retrying is safe, because a
+// delete request does not depend on a specific revision.
 func retryOnConflict[T any](remove func() (T, error)) (gone T, err error) {
 	for range deleteTries {
 		if gone, err = remove(); !errors.Is(err, store.ErrConflict) {
@@ -244,8 +246,9 @@ func notFound(kind string, name spec.ObjectName) error {
 	return fmt.Errorf("%s %s: %w", kind, name, store.ErrNotFound)
 }
 
-// checkRevision returns store.ErrConflict if the record was written after the client read it. Revision 0 skips the check. The
-// given revision may be higher than the stored one, because an object has the newest revision of all its records.
+// checkRevision returns store.ErrConflict if the record was written after the client read it. If the given revision is 0, the
+// check is skipped. A given revision that is higher than the stored revision is valid: an object can consist of several records,
+// and clients see the highest of their revisions.
 func checkRevision(key store.Key, given, stored int64) error {
 	if given != 0 && given < stored {
 		return fmt.Errorf("write %s: %w: the stored revision is %d", key, store.ErrConflict, stored)

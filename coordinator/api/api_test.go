@@ -45,7 +45,7 @@ import (
 type fixture struct {
 	t         *testing.T
 	store     *memory.Store
-	faults    *storetest.Faults // wraps the store for the API
+	faults    *storetest.Faults // injects faults into the API's calls to the store
 	cache     *store.Cache
 	probes    *probes.Table
 	usage     *usage.Table
@@ -68,7 +68,7 @@ type fixture struct {
 	onConnected func()
 	answers     []*agentv1.AnswerRequest
 	asked       *agentv1.Ask
-	// onAsk, if set, handles Ask instead of the fixed answers.
+	// onAsk, if set, handles the calls of Ask. The answers field is then ignored.
 	onAsk     func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error
 	command   func(ctx context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
 	explain   string
@@ -289,7 +289,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		t.Errorf("read %v, %v", got, err)
 	}
 
-	// A pod that is equal after defaulting is unchanged.
+	// The request equals the stored pod once defaults are applied, so the update changes nothing.
 	u, err := w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: pod("a")})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || u.GetPod().GetMeta().GetRevision() != m.GetRevision() {
 		t.Errorf("identical update: %v, %v", u, err)
@@ -483,7 +483,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 	if got, gen := update(deployment("e", 1), true); got != musterv1.WriteResult_WRITE_RESULT_CREATED || gen != 1 {
 		t.Errorf("missing: %v, generation %d", got, gen)
 	}
-	// Reads include the status that the leader stored, and updates ignore it.
+	// A read returns the status that the leader has stored. An update ignores the status.
 	w.put(store.Key{Family: store.DeployState, Namespace: "default", Name: "d"}, &spec.DeploymentStatus{Replicas: 3})
 	got, err := w.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Name: "d"})
 	if err != nil || got.GetDeployment().GetStatus().GetReplicas() != 3 {
@@ -603,7 +603,7 @@ func TestListIsSortedAndPaged(t *testing.T) {
 				break
 			}
 		}
-		if kind == "events" { // sorted by time, which is the reverse order of the names
+		if kind == "events" { // events are sorted by time, and in this test higher names have earlier times
 			if got[0][len(got[0])-3:] != "p24" || got[24][len(got[24])-3:] != "p00" {
 				t.Errorf("events: %q", got)
 			}
@@ -883,7 +883,7 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		u.GetNode().GetMeta().GetLabels()["zone"] != "b" || u.GetNode().GetMeta().GetGeneration() != 1 {
 		t.Errorf("%v, %v", u, err)
 	}
-	// Unchanged labels of the agent are not stored with the user's labels.
+	// The node record stores only the label that the user changed, not the other labels that the agent reported.
 	if stored, _, _ := store.Get[*spec.Node](w.cache.View(), store.Key{Family: store.Nodes, Name: "n1"}); len(stored.Labels) != 1 ||
 		stored.Labels["zone"] != "b" {
 		t.Errorf("stored labels %v", stored.Labels)

@@ -38,8 +38,8 @@ func deploymentWithStatus(v *store.View, object spec.Object) kind.Message {
 	return wire.DeploymentToProto(&d)
 }
 
-// keepUnappliedFields keeps the replica count and the time of the last restart if an applied manifest omits them.
-// Applying the same manifest again therefore neither undoes "muster scale" nor restarts pods.
+// keepUnappliedFields copies the replica count and the time of the last restart from the stored Deployment, if an applied
+// manifest omits them. Otherwise, applying the same manifest again would undo "muster scale" or restart the pods.
 func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.Response) {
 	if stored == nil || !req.AllowMissing {
 		return
@@ -55,7 +55,8 @@ func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.R
 	}
 }
 
-// markDeploymentDeleted only sets the deletion time. The leader removes the record after the Deployment's pods.
+// markDeploymentDeleted only sets the Deployment's deletion time. The leader removes the record later, when the Deployment's pods
+// are gone.
 func (a *API) markDeploymentDeleted(old spec.Object) ([]store.Write, spec.Object) {
 	d := *old.(*spec.Deployment)
 	if d.Deleting() {

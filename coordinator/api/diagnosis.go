@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// historyTimeout limits the wait for an agent's container history. After it, the diagnosis uses only the coordinator's data.
+// historyTimeout is how long to wait for an agent to send the container history. If the timeout expires, the diagnosis uses only
+// the coordinator's data.
 const historyTimeout = 5 * time.Second
 
 // GetPodStory explains how a pod reached its current state, for "muster why".
@@ -67,8 +68,8 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 	return all
 }
 
-// fetchHistories requests the container histories of a pod from its agent. If the request fails, unavailable has the reason for
-// the user. err is set only if ctx ends.
+// fetchHistories requests the container histories of a pod from its agent. If the request fails, the second result explains the
+// failure to the user. An error is returned only if ctx is done.
 func (s *podService) fetchHistories(
 	ctx context.Context, p *fleet.Pod, container string,
 ) (all []spec.ContainerHistory, unavailable string, err error) {
@@ -77,7 +78,7 @@ func (s *podService) fetchHistories(
 	defer cancel()
 	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			if strings.HasSuffix(e.GetMessage(), "not built yet") { // the response of agents that predate this request
+			if strings.HasSuffix(e.GetMessage(), "not built yet") { // this is how older agents respond to a request that they don't know
 				return ErrUnsupported
 			}
 			return fromAgentError(e)

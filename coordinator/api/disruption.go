@@ -17,7 +17,7 @@ func budgetStateKey(n spec.ObjectName) store.Key {
 	return store.Key{Family: store.BudgetStates, Namespace: n.Namespace, Name: n.Name}
 }
 
-// budgetPod returns the properties of a pod that disruption budgets count.
+// budgetPod returns the properties of a pod that are relevant to disruption budgets.
 func budgetPod(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
@@ -59,8 +59,8 @@ func (a *API) budgets() *resource {
 	}
 }
 
-// affectedBudgets returns the budgets whose status a change may have modified. If a pod was deleted or rewritten, its previous
-// labels are unknown, so all budgets in its namespace are affected.
+// affectedBudgets returns the budgets whose status may be affected by the change c. If a pod was deleted or updated, its previous
+// labels are unknown. In that case, all budgets in the pod's namespace are returned.
 func affectedBudgets(v *store.View, c store.Change) (names []spec.ObjectName) {
 	in := func(namespace string, which func(*spec.PodDisruptionBudget) bool) {
 		for rec := range v.ByNamespace(store.Budgets, namespace) {

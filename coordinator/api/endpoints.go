@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// endpointsService reads from the table of computed endpoints, and stores the Endpoints that users write.
+// endpointsService implements the API for Endpoints. It serves reads from the table of computed endpoints. Endpoints that users
+// write are saved in the store.
 type endpointsService struct{ resource }
 
 func (a *API) selectsPods(namespace, service string) bool {
@@ -71,7 +72,7 @@ func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kin
 	return resp, nil
 }
 
-// watch sends the existing endpoints and then their changes. A slow client skips intermediate states and is never disconnected.
+// watch sends the existing endpoints and then their changes. A slow client is never disconnected, but it may miss intermediate states.
 func (s *endpointsService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
 	match, err := metaMatcher(req)
 	if err != nil {

@@ -183,7 +183,7 @@ func UnaryErrors(log *slog.Logger) grpc.UnaryServerInterceptor {
 	}
 }
 
-// StreamErrors is UnaryErrors for streams.
+// StreamErrors is like UnaryErrors, but for streaming calls.
 func StreamErrors(log *slog.Logger) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		if err := handler(srv, ss); err != nil {
@@ -201,7 +201,7 @@ func convertError(log *slog.Logger, method string, err error) error {
 	return s.Err()
 }
 
-// agentError has the message of an agent and wraps the matching error from errorTable.
+// agentError is an error that an agent has reported. It keeps the agent's message and wraps the matching error from errorTable.
 type agentError struct {
 	text string
 	err  error

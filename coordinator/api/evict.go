@@ -19,9 +19,10 @@ import (
 var ErrBudget = errors.New("it would violate the disruption budget")
 
 const (
-	// evictTries limits the attempts of an eviction that conflicts with other evictions or with status updates.
+	// evictTries is the maximum number of attempts to evict a pod. An attempt is repeated if it conflicts with another eviction
+	// or with a status update.
 	evictTries = 8
-	// maxBudgets limits the budgets of an evicted pod, because each adds two conditions to the transaction.
+	// maxBudgets limits how many budgets may select a pod that is evicted. Each budget adds two conditions to the eviction's transaction.
 	maxBudgets = 50
 )
 
@@ -50,10 +51,11 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict makes one attempt to evict a pod. It sets retry if the records behind its decision changed before the write.
+// evict makes one attempt to evict a pod. The result retry is true if the write failed because a record that the decision depends
+// on has changed.
 //
 // The transaction rewrites the state record of each budget, on the condition that the record is unchanged. Concurrent evictions
-// under one budget therefore conflict, and each decision accounts for all earlier evictions.
+// under the same budget therefore conflict. This ensures that each decision takes all earlier evictions into account.
 func (s *podService) evict(
 	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
 ) (done musterv1.Eviction, retry bool, err error) {
@@ -109,7 +111,8 @@ func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// checkMovable returns an error if a bare pod can't be moved. failingOver is true if the pod is already leaving a lost node.
+// checkMovable returns an error if p, a pod without an owner, can't be moved. failingOver is true if the pod is already leaving a
+// lost node.
 func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {
@@ -121,7 +124,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
-	case p.RunsOnce() && p.Started(): // the eviction makes the pod fail, so it needs no other node
+	case p.RunsOnce() && p.Started(): // such a pod fails when it is evicted, so it does not need another node
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
@@ -130,12 +133,12 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	return false, nil
 }
 
-// checkBudgets returns ErrBudget if a budget forbids the eviction of p. Otherwise it returns a transaction that records the
-// eviction in each budget and fails if the pod or a budget has changed.
+// checkBudgets returns ErrBudget if a budget forbids the eviction of p. Otherwise, it returns a transaction that records the
+// eviction in each budget. The transaction fails if the pod or a budget has changed since the check.
 func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
 	if !counted.Ready {
-		// Unready pods are easier to evict, so the pod must still be unready at the time of the write.
+		// Budgets are less strict for unready pods. The write must therefore fail if the pod has become ready since this check.
 		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
 	if disruption.Exempt(counted) {
@@ -170,7 +173,8 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 	return txn, nil
 }
 
-// writeEviction commits txn together with the deletion of a workload's pod, or with the stop request for a bare pod.
+// writeEviction adds the eviction to txn and commits it. A pod with an owner is marked as deleted. A pod without an owner gets a
+// stop request instead.
 func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRequest, p *fleet.Pod, txn store.Txn) error {
 	if p.Owner == nil {
 		return s.deps.Leader.Evict(ctx, p, txn)

@@ -43,7 +43,8 @@ func (w *fixture) budget(name string, minAvailable, maxUnavailable *musterv1.Int
 	return r.GetPodDisruptionBudget()
 }
 
-// running stores n ready pods, named from web-0, alternating between nodes n0 and n1. Unless bare is set, a Deployment owns them.
+// running stores n ready pods, named web-0, web-1 and so on. It binds them alternately to the nodes n0 and n1. If bare is true,
+// the pods have no owner. Otherwise, a Deployment owns them.
 func (w *fixture) running(n int, bare bool) {
 	owner := &spec.OwnerRef{Kind: "Deployment", Name: "web", UID: "d"}
 	if bare {
@@ -106,7 +107,7 @@ func TestEvictionRespectsBudget(t *testing.T) {
 	if got := status.Convert(err).Message(); got != want {
 		t.Errorf("message %q, want %q", got, want)
 	}
-	// An unready pod can't be evicted while too few other pods are healthy.
+	// Even an unready pod can be evicted only if enough other pods are healthy.
 	w.ready("web-1", false)
 	_, err = w.evict("web-1")
 	wantStatus(t, "unready pod with too few healthy pods", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")

@@ -20,12 +20,13 @@ import (
 const (
 	// maxFollowed limits the number of probe results in one message from an agent.
 	maxFollowed = 256
-	// rebindWait is how long to wait for the new node of an unbound pod. Scheduling takes less time if any node fits.
+	// rebindWait is how long to wait for a pod to get a new node after it has lost its binding. If any node fits, scheduling is
+	// faster than this.
 	rebindWait = 3 * time.Second
 )
 
-// WatchProbeResults relays a pod's new probe results from its agent. The coordinator buffers nothing. If the client is slow, the
-// agent drops results and reports their number.
+// WatchProbeResults relays a pod's new probe results from its agent to the client. The coordinator does not buffer them. If the
+// client is slow, the agent drops results and reports how many it dropped.
 func (s *probeService) WatchProbeResults(
 	req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer,
 ) error {
@@ -66,7 +67,8 @@ func (s *probeService) WatchProbeResults(
 	return err
 }
 
-// checkHasProbe returns an error unless the pod has a matching probe. An empty container or kind matches all.
+// checkHasProbe checks that the pod has a probe of the given kind in the given container. An empty container name matches any
+// container, and an unspecified kind matches any kind.
 func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	kinds := spec.ProbeKinds[:]
 	if kind != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
@@ -94,7 +96,8 @@ func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) erro
 	return invalid("pod", fmt.Sprintf("pod %s has no %s: there is nothing to follow", p.Key(), what))
 }
 
-// waitForProbesToEnd waits until the pod finishes or leaves its binding, and returns the reason. It returns "" if ctx ends first.
+// waitForProbesToEnd waits until the pod finishes, is deleted or loses its original binding. It returns a message that explains
+// what happened, or "" if ctx is done first.
 func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.Pod) string {
 	var timeout <-chan time.Time
 	for {
@@ -116,8 +119,8 @@ func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.P
 	}
 }
 
-// probesEnded returns the reason why the probes of the original binding have stopped, or "". If the pod currently has no node, it
-// sets unbound instead.
+// probesEnded compares a pod's current state with its original state. It returns the reason why the original probes have stopped,
+// or "" if they still run. If the pod currently has no node, it returns "" and true.
 func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
 	p, ok := fleet.LookupPod(v, original.Key())
 	if !ok || p.UID != original.UID {

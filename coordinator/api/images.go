@@ -17,9 +17,10 @@ import (
 )
 
 const (
-	// maxImageName limits an image reference, in bytes. Valid references are at most about half as long.
+	// maxImageName limits the length of an image reference, in bytes. It is about twice the length of the longest valid reference.
 	maxImageName = 1024
-	// maxImageList limits a node's image list to the default message size of gRPC clients. That is about 15,000 images.
+	// maxImageList limits the size of a node's image list, in bytes. It equals the default message size limit of gRPC clients,
+	// and is enough for about 15,000 images.
 	maxImageList = 4 << 20
 )
 
@@ -86,8 +87,8 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 	return stream.SendAndClose(&musterv1.ImportImagesResponse{Images: images})
 }
 
-// relayArchive forwards m and the remaining parts of an archive as fast as the agent reads them. At most 64 KiB are in flight, so
-// an import does not delay lease renewals on the same connection.
+// relayArchive forwards an image archive from the client to the agent, starting with the message m. It sends only as fast as the
+// agent reads. At most 64 KiB are in flight, so an import does not delay lease renewals on the same connection.
 func relayArchive(
 	ctx context.Context, m *musterv1.ImportImagesRequest, from musterv1.ImageService_ImportImagesServer, to chan<- *agentv1.InteractResponse,
 ) (err error) {
@@ -118,7 +119,8 @@ func checkImageName(name string) error {
 	return nil
 }
 
-// noInput is the input of operations without an archive. Sessions.Exec needs a channel.
+// noInput is a channel that never delivers anything. Operations that do not upload an archive pass it to Sessions.Exec, which
+// requires an input channel.
 var noInput = make(<-chan *agentv1.InteractResponse)
 
 // ask runs an operation on a node's image store, and returns the resulting images.
@@ -130,7 +132,7 @@ func (s *imageService) ask(
 		return nil, invalid("node", "required")
 	case !ok:
 		return nil, fmt.Errorf("node %s: %w", node, store.ErrNotFound)
-	case info.Images != spec.ImagesRun: // this includes all agents that are too old for an ImageAsk
+	case info.Images != spec.ImagesRun: // also true for agents that are too old to handle image requests
 		return nil, fmt.Errorf("images are %w: %s", ErrUnsupported, cmp.Or(info.NoImages, "its agent runs with --images "+info.Images))
 	}
 	size, done := 0, false

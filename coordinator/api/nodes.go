@@ -144,7 +144,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Fields: bad}
 	}
-	// Store only labels that differ from the agent's, so that the agent can still change its own labels.
+	// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
 	if n.Info != nil {
 		for k, v := range n.Info.Labels {
 			if node.Labels[k] == v {
@@ -201,7 +201,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	case pods > 0:
 		return nil, fmt.Errorf("node %s has %d pods: delete or move them first: %w", name, pods, ErrNodeInUse)
 	}
-	// Keep the lease record. The lease may still be valid, and no other machine may take the name before it expires.
+	// Keep the node's lease record, because the lease may still be valid. Until it expires, another machine must not use the node's name.
 	t := store.Txn{
 		If:   []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: name}, Revision: n.LeaseRevision}},
 		Then: []store.Write{revocation},
@@ -231,8 +231,10 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings deletes the old bindings of Deployments' pods on a deleted node. Old bindings of bare pods remain until a
-// user releases them, because their names are reused and the machine may only be partitioned.
+// deleteOldBindings cleans up after a node was deleted. It deletes the node's old bindings for pods that belong to a Deployment.
+//
+// Old bindings of pods without an owner remain until a user releases them. The names of these pods are reused, and the machine
+// may still be running them behind a network partition.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
@@ -259,8 +261,8 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 // undeleteTimeout limits the time to check a node's deletion and to undo it if necessary.
 const undeleteTimeout = 10 * time.Second
 
-// undelete restores a node that received a pod while it was being deleted, unless its agent has joined again. t undoes the
-// revocation of the node's certificate.
+// undelete restores a node that received a pod while it was being deleted. It changes nothing if the node's agent has already
+// joined again. The transaction t must undo the revocation of the node's certificate.
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// page returns one page of items, which must be sorted by key, and the token of the next page.
+// page returns one page of items and the token of the next page. The items must be sorted by key.
 func page[T any](items []T, key func(*T) string, size int32, token string) ([]T, string, error) {
 	return pageAt(len(items), func(i int) *T { return &items[i] }, func(*T) bool { return true }, key, size, token)
 }
@@ -60,7 +60,8 @@ func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next 
 	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
 }
 
-// sortKey joins parts into a string that sorts by each part in turn. The separator NUL sorts before all valid characters.
+// sortKey joins the parts into one key. Keys sort by their first part, then by their second part, and so on. This works because
+// the separator is NUL, which sorts before all valid characters.
 func sortKey(parts ...string) string {
 	var key strings.Builder
 	for _, p := range parts {

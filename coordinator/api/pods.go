@@ -36,7 +36,7 @@ func podToProto(v *store.View, p *fleet.Pod) *musterv1.Pod {
 
 func podSortKey(p *fleet.Pod) string { return sortKey(p.Namespace, p.Name) }
 
-// lookupPod returns the pod that a request names, and the view in which it was found.
+// lookupPod returns the pod with the given namespace and name, and the view of the cache in which it was found.
 func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) {
 	n, err := objectName(namespace, name)
 	v := a.deps.Cache.View()
@@ -47,7 +47,8 @@ func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) 
 	return p, v, err
 }
 
-// checkContainer returns an error for the request field unless name is empty or names a container of p.
+// checkContainer checks that p has a container with the given name. An empty name is accepted. The error refers to the given
+// field of the request.
 func checkContainer(p *fleet.Pod, field, name string) error {
 	if name == "" || p.Spec.Container(name) != nil {
 		return nil
@@ -67,7 +68,7 @@ func (s *podService) get(_ context.Context, req kind.Request) (resp kind.Respons
 	return kind.Response{Object: podToProto(v, &p)}, nil
 }
 
-// podMatcher returns a predicate for the filter of a request.
+// podMatcher returns a function that reports whether a pod matches the request's filter.
 func podMatcher(req kind.Request) (func(*fleet.Pod) bool, error) {
 	match, err := metaMatcher(req)
 	return func(p *fleet.Pod) bool { return (req.Node == "" || req.Node == p.Node()) && match(&p.Meta) }, err
@@ -118,7 +119,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return affectedPods(v, c)
 			}
-			// A node's verdict does not change which pods match the filter, so it affects only pods that the client already has.
+			// A node's verdict does not change which pods match the filter. It is therefore enough to check the pods that were
+			// already sent to the client.
 			var names []spec.ObjectName
 			for name, p := range known {
 				if p.(*musterv1.Pod).GetNode() == c.Key.Name {
@@ -137,7 +139,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 	}.run(ctx, s.deps.Cache, req, send)
 }
 
-// affectedPods returns the pods that a change may have modified. A node's verdict affects the status of all its pods.
+// affectedPods returns the pods that may be affected by the change c. A change of a node's verdict affects the status of all pods
+// on that node.
 func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	if _, _, old := c.Key.OldBinding(); old {
 		return nil
@@ -157,7 +160,7 @@ func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	return nil
 }
 
-// pods returns the resource that creates and updates pods. podService has the other methods.
+// pods returns the resource that implements Create and Update for pods. The other methods are implemented by podService.
 func (a *API) pods() *resource {
 	return &resource{API: a, kind: kind.Pod, beforeWrite: a.warnIfUnschedulable, afterWrite: a.completePodResponse}
 }
@@ -171,8 +174,8 @@ func (a *API) warnIfUnschedulable(req kind.Request, old, pod spec.Object, resp *
 	}
 }
 
-// completePodResponse adds the status and node to the response of a write. A dry run of a new pod gets the node that the
-// scheduler would choose, or a last warning that explains why no node fits.
+// completePodResponse adds the pod's status and node to the response of a write. For a dry run of a new pod, it adds the node
+// that the scheduler would choose. If no node fits, it appends the reason as the last warning.
 func (a *API) completePodResponse(req kind.Request, old, object spec.Object, resp *kind.Response) {
 	pod, v := object.(*spec.Pod), a.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, pod.Key())
@@ -209,7 +212,7 @@ func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodReque
 	return &musterv1.DeletePodResponse{Pod: wire.PodToProto(pod)}, nil
 }
 
-// markDeleted sets a pod's deletion time. If the pod is already being deleted, it can only shorten the grace period.
+// markDeleted sets a pod's deletion time. If the pod is already being deleted, the request can only shorten the grace period.
 func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req *musterv1.DeletePodRequest) (*spec.Pod, error) {
 	stored, revision, err := s.pods().read(ctx, name, req.GetUid())
 	if err != nil {
@@ -250,7 +253,7 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 	return &musterv1.MovePodResponse{Pod: podToProto(v, &p)}, nil
 }
 
-// reachablePod looks up a pod. It returns ErrNodeUnreachable unless the pod is bound to a node with a session.
+// reachablePod looks up a pod. It returns ErrNodeUnreachable if the pod has no node, or if the node's agent is not connected.
 func (a *API) reachablePod(namespace, name string) (fleet.Pod, error) {
 	p, _, err := a.lookupPod(namespace, name)
 	switch {

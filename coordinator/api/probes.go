@@ -17,13 +17,14 @@ type probeService struct {
 	*API
 }
 
-// maxResults and defaultResults are the largest and the default limit of ListProbeResults.
+// maxResults is the largest number of results that ListProbeResults returns. defaultResults applies if the request sets no limit.
 const maxResults, defaultResults = 10000, 100
 
 // probeBatch is the number of changes that WatchProbes takes from the probe table at a time.
 const probeBatch = 64
 
-// filter converts a request's filter. The label selector is matched against the pod's current labels.
+// filter converts the filter of a request to a filter for the probe table. The label selector is matched against the pod's
+// current labels.
 func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err error) {
 	sel, err := selector(f.GetLabelSelector())
 	if err != nil {

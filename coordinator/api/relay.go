@@ -29,7 +29,7 @@ func firstMessage[M any](recv func() (*M, error)) (*M, error) {
 		err error
 	}
 	c := make(chan result, 1)
-	go func() { // recv fails when the handler returns
+	go func() { // this goroutine does not leak, because recv fails once the gRPC handler has returned
 		m, err := recv()
 		c <- result{m, err}
 	}()
@@ -48,12 +48,12 @@ func relayInput[M any](
 ) (context.Context, context.CancelCauseFunc, <-chan *agentv1.InteractResponse) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	input := make(chan *agentv1.InteractResponse)
-	go func() { // recv fails when the handler returns
+	go func() { // this goroutine does not leak, because recv fails once the gRPC handler has returned
 		for {
 			var part *agentv1.InteractResponse
 			m, err := recv()
 			if errors.Is(err, io.EOF) {
-				return // clients close the input with an explicit message
+				return // EOF is not forwarded, because clients close the input with an explicit message
 			}
 			if err == nil {
 				part, err = convert(m)
@@ -72,7 +72,8 @@ func relayInput[M any](
 	return ctx, cancel, input
 }
 
-// inputData wraps data from the named request field for an agent.
+// inputData wraps a client's data in a message for an agent. If the data is too large, the error refers to the given field of the
+// request.
 func inputData(field string, data []byte) (*agentv1.InteractResponse, error) {
 	if len(data) > maxInput {
 		return nil, invalid(field, fmt.Sprintf("%d bytes, at most %d", len(data), maxInput))

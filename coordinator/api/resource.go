@@ -18,26 +18,30 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// resource implements the standard methods for one kind. The optional fields add a kind's own behaviour.
+// resource implements the standard API methods for one kind of object. The optional fields add behaviour that is specific to the kind.
 type resource struct {
 	*API
 	kind *kind.Kind
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []spec.FieldError
-	// beforeWrite may change a valid object before it is stored, and afterWrite completes the response.
-	// Both also run in a dry run. old is nil for a new object.
+	// beforeWrite may modify a validated object before it is stored. afterWrite completes the response. Both are also called in a
+	// dry run. Their argument old is nil if the object is new.
 	beforeWrite, afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// reserve fills in values that the cluster allocates. done is called with the result of the write.
+	// reserve fills in values that the cluster allocates, such as a Service's IP address. The returned function is called with
+	// the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
-	// deletion returns the writes that delete old, and the object to respond with. By default the object's record is removed.
+	// deletion returns the writes that delete the given object, and the object for the response. If the field is nil, the
+	// object's record is simply removed.
 	deletion func(old spec.Object) ([]store.Write, spec.Object)
 
-	// withStatus replaces the kind's ToProto if the status comes from other records.
+	// withStatus converts an object to a message that includes its status. It is used instead of ToProto for kinds whose status
+	// comes from other records.
 	withStatus func(*store.View, spec.Object) kind.Message
-	// statusFamilies are the families that withStatus reads.
+	// statusFamilies are the families of store records that withStatus reads.
 	statusFamilies []store.Family
-	// affected returns the objects that a change may have modified. By default it is the object with the changed key's name.
+	// affected returns the objects that may be affected by a change in the store. If the field is nil, a change affects only the
+	// object that has the same name as the changed record.
 	affected func(*store.View, store.Change) []spec.ObjectName
 }
 
@@ -67,7 +71,7 @@ func (r *resource) describe(n spec.ObjectName) string {
 	return r.kind.Singular() + " " + n.String()
 }
 
-// toProto returns an object as clients see it. revision is that of the object's record.
+// toProto returns an object as clients see it. The caller passes the revision of the object's record.
 func (r *resource) toProto(v *store.View, object spec.Object, revision int64) (pb kind.Message) {
 	if r.withStatus != nil {
 		pb = r.withStatus(v, object)
@@ -97,7 +101,7 @@ func matchesName(req kind.Request, n spec.ObjectName) bool {
 	return (req.Namespace == "" || req.Namespace == n.Namespace) && (req.Name == "" || req.Name == n.Name)
 }
 
-// metaMatcher returns a predicate for the namespace, name and label selector in a request's filter.
+// metaMatcher returns a function that reports whether an object matches the request's namespace, name and label selector.
 func metaMatcher(req kind.Request) (func(*spec.Meta) bool, error) {
 	sel, err := selector(req.LabelSelector)
 	return func(m *spec.Meta) bool { return matchesName(req, m.Key()) && sel.Matches(m.Labels) }, err
@@ -154,7 +158,8 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	return w.run(ctx, r.deps.Cache, req, send)
 }
 
-// admit converts an object from a client, clears its server-set fields, applies defaults and validates it.
+// admit converts an object that a client has sent. It clears the fields that only the server may set, applies defaults, and
+// validates the object.
 func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string, err error) {
 	if pb == nil {
 		return nil, nil, invalid(r.kind.ObjectField(), "required")
@@ -182,7 +187,7 @@ func (r *resource) create(ctx context.Context, req kind.Request) (kind.Response,
 	return r.insert(ctx, req, object, warnings)
 }
 
-// insert gives an admitted object its identity and stores it. It returns ErrExists if the name is taken.
+// insert assigns a UID and a creation time to a validated object, and stores it. It returns ErrExists if the name is taken.
 func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Object, warnings []string) (kind.Response, error) {
 	m, resp := object.ObjectMeta(), kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: warnings}
 	if m.UID != "" {
@@ -246,7 +251,8 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 	}
 }
 
-// keepIdentity copies the metadata that users can't change from old to m, including the template hash label of an owned pod.
+// keepIdentity copies the metadata that users can't change from the old object to m. For a pod with an owner, this includes the
+// template hash label.
 func keepIdentity(m, old *spec.Meta) {
 	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
 	if m.UID == "" { // the old record is unreadable, so the object gets a new identity
@@ -266,7 +272,7 @@ func keepIdentity(m, old *spec.Meta) {
 	m.Labels = labels
 }
 
-// read returns an object and its revision from the store, bypassing the cache. A non-empty uid must match the object's.
+// read returns an object and its revision from the store, bypassing the cache. If uid is not empty, it must equal the object's UID.
 func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (spec.Object, int64, error) {
 	object, revision, err := read[spec.Object](ctx, r.deps.Store, r.key(name))
 	switch {
@@ -280,7 +286,7 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 	return object, revision, nil
 }
 
-// write stores an object if its record is still at revision, and returns the new revision.
+// write stores an object and returns the new revision. It fails if the object's record no longer has the given revision.
 func (r *resource) write(ctx context.Context, object spec.Object, revision int64, validateOnly bool) (_ int64, err error) {
 	if r.reserve != nil {
 		done, refused := r.reserve(object)

@@ -147,7 +147,7 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 			t.Errorf("%s: invalid fields %v, %v; want %v", x.what, got, err, x.bad)
 		}
 	}
-	// A Secret that can't be decrypted may be replaced with any type, but only if the update has data.
+	// If a Secret can't be decrypted, an update may replace it and even change its type. Such an update must contain data.
 	w.put(store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, &spec.Secret{
 		Meta: spec.Meta{Namespace: "default", Name: "s", UID: "u"}, Type: "Opaque", Unreadable: "another key",
 	})

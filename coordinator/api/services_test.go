@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartWith returns the Service resource of a new API on the same store.
+// restartWith simulates a restart with the given Service CIDR. It creates a new API on the same store, and returns its resource
+// for Services.
 func (w *fixture) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
 	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()

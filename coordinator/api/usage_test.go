@@ -157,7 +157,7 @@ func TestAProbesCostIsMeasuredAgainstTheLimitOfItsContainer(t *testing.T) {
 		p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 0 || p.LimitShare != nil {
 		t.Errorf("probe without CPU measurements: %v", p)
 	}
-	// 20 ms per second are 20 millicores, which is 20% of the limit of 100 millicores.
+	// The probe uses 20 ms of CPU time per second, or 20 millicores. That is 20% of the container's limit.
 	if p := all[1]; p.GetCpuPerAttempt().AsDuration() != 20*time.Millisecond || p.GetCpuPerMinute().AsDuration() != 1200*time.Millisecond ||
 		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 ||
 		p.GetHandler() != "exec" || p.GetNode() != "n1" {

@@ -13,28 +13,33 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// watchBuffer is the number of change batches by which a client may lag before its watch fails with ErrWatchTooSlow.
+// watchBuffer is the number of batches of changes that are buffered for a client. If the client falls further behind, its watch
+// fails with ErrWatchTooSlow.
 const watchBuffer = 1024
 
 // watcher turns changes in the store into watch responses for one kind.
 type watcher struct {
 	kind *kind.Kind
-	// families are the store families from which the objects are built.
+	// families lists the types of store records from which the objects are built.
 	families []store.Family
-	// all returns the names of the matching objects in sending order. It may also return objects that do not match.
+	// all returns the names of the objects that match the filter, in the order in which they are sent. It may include extra
+	// names, which are filtered out later.
 	all func(*store.View) []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the filter.
 	lookup func(*store.View, spec.ObjectName) kind.Message
-	// affected returns the objects that a change may have modified. By default it is the object with the changed key's name.
-	// sent is nil in a resumed watch, because the client may have objects from an earlier stream.
+	// affected returns the objects that may be affected by the change c. If the field is nil, a change affects only the object
+	// that has the same name as the changed record.
+	//
+	// The last argument contains the objects that the client has received. It is nil in a resumed watch, because the objects from
+	// earlier streams are unknown.
 	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
 // sentObjects has the last version of each object that a client has received.
 type sentObjects map[spec.ObjectName]kind.Message
 
-// update records the current version of an object, nil if it is gone, and returns the change to send.
-// The change has no Object if the client is up to date.
+// update records the current version of an object and returns the change to send. The caller passes nil if the object is gone. If
+// the client is already up to date, the Object field of the result is nil.
 func (s sentObjects) update(name spec.ObjectName, current kind.Message) kind.Response {
 	old := s[name]
 	switch {
@@ -51,7 +56,8 @@ func (s sentObjects) update(name spec.ObjectName, current kind.Message) kind.Res
 	return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_MODIFIED, Object: current}
 }
 
-// run sends the existing objects, unless req resumes after a revision. It then sends changes until ctx ends or the client lags.
+// run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request
+// resumes an earlier watch, only the changes are sent.
 func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
 	interest, sent := store.Interest{Families: w.families, Namespace: req.Namespace}, sentObjects{}
 	last := req.Revision // the client has all changes up to this revision
@@ -72,7 +78,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	for batch := range sub.C(ctx) {
 		responses := w.responses(cache.View(), req, batch.Changes, sent)
 		for i, resp := range responses {
-			// A client that resumes in the middle of a batch must receive the whole batch again.
+			// Only the last response of a batch carries the new revision. If a client is interrupted earlier and resumes, it
+			// therefore receives the whole batch again.
 			if resp.Revision = last; i == len(responses)-1 {
 				resp.Revision = batch.Revision
 			}
@@ -101,7 +108,7 @@ func (w watcher) sendExisting(v *store.View, sent sentObjects, send func(kind.Re
 	return send(kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED, Revision: v.Revision()})
 }
 
-// responses returns at most one response for each object that a batch of changes has modified.
+// responses converts a batch of changes to watch responses. It returns at most one response per modified object.
 func (w watcher) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
 	resumed, seen, known := req.Revision > 0, map[spec.ObjectName]bool{}, sent
 	if resumed {

@@ -25,7 +25,7 @@ func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	return d.sendStandbyImages(stream, s)
 }
 
-// sendAssignments sends the changes to the node's pods, or all its pods in a full sync.
+// sendAssignments sends the changes to the node's pods. If full is true, it sends all pods of the node.
 func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
@@ -59,7 +59,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
-		// The pod may have started without a stored report, if a data directory was lost or the store was restored from a snapshot.
+		// The pod may have started even if the store has no report of this. That can happen if an agent's data directory was
+		// lost, or if the store was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)
@@ -102,7 +103,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 	return nil
 }
 
-// chunkLen returns how many leading assignments fit in one message. The first one always fits.
+// chunkLen returns how many assignments from the start of the list fit in one message. The first assignment is always included,
+// whatever its size.
 func chunkLen(set []*agentv1.Assignment) int {
 	size := 0
 	for i, a := range set {
@@ -135,8 +137,9 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// assigned returns the pods that the session's node should run according to v. The index and the pods already sent only supply
-// the names to look up. The index may lag behind v, so a full sync must call waitIndexed first.
+// assigned returns the pods that the session's node should run, according to the view v. The names of the candidates come from
+// the index and from the pods that were already sent. The index may lag behind v, so the caller must call waitIndexed before a
+// full sync.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {
@@ -149,7 +152,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
-				// The pod may have run under an agent with another data directory. This agent must not start it or report it as finished.
+				// The pod runs only once, and an agent with another data directory may already have started it. This agent must
+				// not start the pod or report it as finished.
 				continue
 			}
 			pods = append(pods, p)

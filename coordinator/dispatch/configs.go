@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// sendConfigs sends the changed ConfigMaps and Secrets, or all of them in a full sync. A node receives only those that its pods use.
+// sendConfigs sends the ConfigMaps and Secrets that the node's pods use. If full is false, it sends only the changes.
 func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, pods []fleet.Pod, full bool) error {
 	used := map[spec.ConfigKey]bool{}
 	for i := range pods {

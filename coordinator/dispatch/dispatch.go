@@ -1,9 +1,9 @@
 // Package dispatch implements AgentService, the coordinator's side of agent sessions. It sends each agent its pods and the
-// objects that they need, and receives statuses, probe results, events and lease renewals. It only transports decisions: package
-// lease grants leases, and package leader binds pods.
+// objects that these pods need. From the agents, it receives statuses, probe results, events and lease renewals. The decisions
+// are made elsewhere: package lease grants leases, and package leader binds pods.
 //
-// session.go follows a session from Hello to its end. assignments.go sends pods, status.go stores their statuses, and requests.go
-// relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server.
+// session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
+// requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server.
 package dispatch
 
 import (
@@ -33,7 +33,7 @@ import (
 
 // Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner identifies this run of the coordinator.
+	// Owner identifies the running coordinator. It changes with each restart.
 	Owner string
 	// ClusterID identifies the cluster. Generation increases with each restore from a snapshot.
 	ClusterID  string
@@ -44,7 +44,7 @@ type Config struct {
 	PodCIDR netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey encrypts the gossip. GossipSeeds returns the HOST:PORT addresses at which agents can join it.
+	// GossipKey encrypts gossip messages. GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipKey   []byte
 	GossipSeeds func() []string
 }
@@ -62,11 +62,12 @@ type Leases interface {
 type Authority interface {
 	// Join redeems a join token and signs the node's certificate request. Both results are DER-encoded.
 	Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error)
-	// Readmit issues a certificate to a node that proves possession of the key of its last certificate.
+	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
+	// last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
 	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert []byte, err error)
-	// Review returns an error unless token is a valid viewer token and the caller is a node.
+	// Review checks that the caller is a node and that the token is a valid viewer token.
 	Review(ctx context.Context, token string) error
 	// Caller returns the node name in the caller's certificate. It fails if the certificate is revoked.
 	Caller(ctx context.Context) (node string, err error)
@@ -87,9 +88,10 @@ type Deps struct {
 	Endpoints *endpoints.Table
 	Events    Events
 	Authority Authority
-	// Registry receives the open sessions. If it is nil, New creates one.
+	// Registry keeps track of the open sessions. If it is nil, New creates a registry.
 	Registry *Registry
-	// Restored withholds unconfirmed bindings after a restore from a snapshot. It may be nil.
+	// Restored is used after a restore from a snapshot. It keeps bindings from being sent to agents until they are confirmed. It
+	// may be nil.
 	Restored *restored.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
@@ -110,13 +112,14 @@ type Dispatch struct {
 
 	// The mutex of the Registry also guards the indexes below.
 	*Registry
-	byNode map[string]map[spec.ObjectName]bool // bindings of each node
-	bound  map[spec.ObjectName]string          // node of each binding
+	byNode map[string]map[spec.ObjectName]bool // names of the pods that are bound to each node
+	bound  map[spec.ObjectName]string          // node to which each pod is bound
 	names  map[string]spec.ObjectName          // by pod uid
 	uids   map[spec.ObjectName]string
 	// routes contains the routing information of each node.
 	routes map[string]routeInfo
-	// indexed is the revision that the indexes reflect. indexAdvanced is closed and replaced after each update.
+	// indexed is the last store revision that was applied to the indexes. The channel indexAdvanced is closed and replaced after
+	// each update.
 	indexed       int64
 	indexAdvanced chan struct{}
 	statuses      *statusQueues
@@ -226,7 +229,8 @@ func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
 }
 
-// shouldRun reports whether a bound pod belongs in its node's assignments: it is not stopped, and not withheld after a restore.
+// shouldRun reports whether a bound pod should be sent to its node. It returns false if the pod has stopped, or if its binding
+// still needs to be confirmed after a restore.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
@@ -308,7 +312,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 				d.wakeLocked(d.bound[name])
 			}
 		case store.Config:
-			if c.Key == restored.Key { // withheld bindings may have become valid
+			if c.Key == restored.Key { // the restore state has changed, so more bindings may be ready to send
 				for _, s := range d.sessions {
 					s.wake()
 				}
@@ -342,7 +346,8 @@ func (d *Dispatch) apply(changes store.Changes) {
 	d.indexedLocked(changes.Revision)
 }
 
-// nameOf returns the name of the pod with the given UID. It falls back to scanning the view, because the index may lag behind.
+// nameOf returns the name of the pod with the given UID. The index may be out of date, so nameOf scans the cache if the UID is
+// not indexed.
 func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	d.mu.Lock()
 	n, ok := d.names[uid]

@@ -61,7 +61,7 @@ func (w *world) Write(e ...spec.Event) int {
 	return 0
 }
 
-// authority identifies every caller as node-1 until revoked is set.
+// authority is a fake Authority that identifies every caller as node-1. If its revoked field is true, it rejects all callers.
 type authority struct{ revoked atomic.Bool }
 
 func (*authority) Join(context.Context, string, string, string, []byte) (cert, ca []byte, err error) {
@@ -193,7 +193,7 @@ func (a *agent) recv() *agentv1.ConnectResponse {
 	return m
 }
 
-// open reads Welcome and the full sync.
+// open reads the Welcome message and the full sync that follows it.
 func (a *agent) open() *agentv1.Assignments {
 	a.w.t.Helper()
 	if a.recv().GetWelcome() == nil {
@@ -202,7 +202,7 @@ func (a *agent) open() *agentv1.Assignments {
 	return a.full()
 }
 
-// full reads the full sync of Services, configs and assignments.
+// full reads the messages of a full sync: Services, then ConfigMaps and Secrets, then assignments.
 func (a *agent) full() *agentv1.Assignments {
 	a.w.t.Helper()
 	if m := a.recv(); !m.GetServices().GetFull() {
@@ -331,7 +331,7 @@ func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	if took := time.Since(begun); took < openSlotTimeout/2 {
 		t.Errorf("session opened after %v, want a wait for the slot timeout of %v", took, openSlotTimeout)
 	}
-	// The other slots are released by separate timers, so wait for them too.
+	// Each slot of the semaphore is released by a separate timer, so wait until all slots are free.
 	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d slots are still in use", len(w.d.opening))
@@ -771,7 +771,7 @@ func TestPreviousNodeCannotDisplaceQueuedStatus(t *testing.T) {
 	has := w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "web"}), &spec.Binding{
 		UID: "uid-web", Node: "node-2", Class: spec.Fast,
 	})
-	d := New(w.d.cfg, w.d.deps) // not running, so statuses stay queued
+	d := New(w.d.cfg, w.d.deps) // d.Run is not called, so statuses stay in the queue
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}
 		if err := d.handleStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{

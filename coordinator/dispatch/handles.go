@@ -9,13 +9,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// handles maps the numbers that an agent uses in results and usage reports to probes and containers. A session never reuses a number.
+// handles maps handles to probes and containers. A handle is a number by which an agent refers to a probe or container in its
+// results and usage reports. A session never reuses a number.
 type handles struct {
 	last uint32
-	pods []handleRange // sorted by first
+	pods []handleRange // sorted by their first handle
 }
 
-// handleRange contains the consecutive handles of one pod. Each container has one handle per probe kind, even for probes that it lacks.
+// handleRange contains the handles of one pod, which are consecutive numbers. Each container gets one handle per kind of probe,
+// whether or not it has such a probe.
 type handleRange struct {
 	first      uint32
 	uid        string
@@ -24,7 +26,7 @@ type handleRange struct {
 	probes     []probes.Handle
 }
 
-// declare allocates the handles of a pod and returns the first one.
+// declare allocates the numbers (handles) that identify a pod's probes, and returns the first number.
 func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
 	of := handleRange{first: h.last + 1, uid: p.UID, epoch: p.Epoch}
 	for _, c := range p.Spec.AllContainers() {
@@ -43,8 +45,8 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find returns the range that contains a handle and the offset within it, or nil if the handle is unknown. near is an optional
-// hint, usually the result of the previous call.
+// find returns the range that contains the given handle number, and the offset within that range. It returns nil if the number is
+// unknown. The argument near is an optional range to try first, usually the result of the previous call.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

@@ -15,19 +15,20 @@ import (
 )
 
 const (
-	// maxHandshakes limits concurrent handshakes, separately for known agents and for peers that only claim to be agents. A
-	// handshake stops counting after handshakeSlotTimeout.
+	// maxHandshakes limits the number of concurrent handshakes. The limit applies separately to known agents and to unknown peers
+	// that claim to be agents. After handshakeSlotTimeout, a handshake no longer counts toward the limit.
 	maxHandshakes        = 64
 	handshakeSlotTimeout = time.Second
 	// ConnectionTimeout is how long a client may take to connect.
 	ConnectionTimeout = 20 * time.Second
-	// maxAgents limits the cache of known agents. It is larger than any supported fleet.
+	// maxAgents limits the size of the cache of known agents. It is larger than the number of nodes in any supported cluster.
 	maxAgents = 20_000
 	// maxUnauthAge limits the lifetime of a connection without a client certificate.
 	maxUnauthAge = time.Minute
 
 	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting
-	// agents. The constants below it estimate the bytes that one connection needs in the queue, in the handshake and in gRPC.
+	// agents. The next three constants estimate the memory of one such connection, in bytes: while it waits, during its
+	// handshake, and while gRPC serves it.
 	maxUnauthBytes = 64 << 20
 	waitingCost    = 10 << 10
 	handshakeCost  = 32 << 10
@@ -37,17 +38,21 @@ const (
 // Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
 // returned by Unauthenticated.
 //
-// Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Agents therefore
-// queue for handshake slots, while other clients do not. An agent that has connected before is recognized by its SNI name. It
-// uses a separate queue and is exempt from the memory limit, so peers that only claim to be agents cannot block it.
+// Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
+// number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
+// wait.
+//
+// An agent that has connected before is recognized by its SNI name. Known agents have a separate queue and are exempt from the
+// memory limit. Peers that only claim to be agents therefore cannot block them.
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents contains the SNI names of known agents. SNI is sent in plain text and could be replayed, so each connection removes
-	// its name. Only a successful handshake with a node certificate adds the name again.
+	// agents contains the SNI names of known agents. An attacker could replay a name, because SNI is sent in plain text. A name
+	// is therefore removed when a connection uses it. It is added again only after a successful handshake with a node
+	// certificate.
 	agents *lru.Cache[string, struct{}]
-	// knownSlots is for known agents. unknownSlots is for other peers that claim to be agents, which proceed without a slot after
-	// maxWait.
+	// knownSlots is a semaphore for the handshakes of known agents. unknownSlots is a semaphore for other peers that claim to be
+	// agents. These peers wait for at most maxWait and then proceed anyway.
 	knownSlots, unknownSlots slots
 	maxWait                  time.Duration
 	unauth                   *unauthListener
@@ -57,8 +62,9 @@ type Handshakes struct {
 	life context.Context // canceled by Stop
 }
 
-// NewHandshakes returns the credentials for cfg. maxWait limits how long an unknown agent waits for a slot. It must be much
-// shorter than the lease TTL, because unauthenticated peers can occupy the slots.
+// NewHandshakes returns the credentials for cfg. maxWait limits how long an unknown agent waits before its handshake starts. It
+// must be much shorter than the lease TTL, because unauthenticated peers can keep the queue full and so force agents to wait that
+// long.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -81,7 +87,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn := h.limit.Add(raw)
 	secure, info, err := h.handshake(conn)
 	if err != nil {
-		conn.Release() // gRPC closes raw
+		conn.Release() // gRPC closes the underlying connection
 		return nil, nil, err
 	}
 	if len(info.State.PeerCertificates) > 0 {
@@ -97,7 +103,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// Peek at the SNI name in the ClientHello. Waiting for a slot inside crypto/tls would take more than twice the memory.
+	// Read the SNI name from the ClientHello before starting TLS. A connection that waits inside crypto/tls would need more than
+	// twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {
@@ -129,7 +136,7 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	return secure, info.(credentials.TLSInfo), nil
 }
 
-// peekedConn replays the bytes that were already read from a connection.
+// peekedConn is a connection whose first bytes were already read. Its Read method returns these bytes again before any new data.
 type peekedConn struct {
 	net.Conn
 	first []byte
@@ -157,8 +164,8 @@ type unauthListener struct {
 	close  sync.Once
 }
 
-// offer passes conn to Accept, or closes it if the listener is closed. The connection is closed after maxUnauthAge or when ctx is
-// canceled.
+// offer passes conn to a call of Accept. If the listener is closed, it closes conn instead. An accepted connection is closed
+// after maxUnauthAge, or when ctx is canceled.
 func (s *unauthListener) offer(ctx context.Context, conn net.Conn) {
 	// A deadline would not work, because gRPC clears it after the connection is handed over.
 	ctx, cancel := context.WithTimeout(ctx, maxUnauthAge)
@@ -187,7 +194,7 @@ func (s *unauthListener) Close() error {
 
 func (s *unauthListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// unauthConn stops its lifetime timer when it is closed.
+// unauthConn is a connection without a client certificate. Closing it also stops the timer that limits its lifetime.
 type unauthConn struct {
 	net.Conn
 	closed func()

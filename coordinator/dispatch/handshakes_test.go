@@ -16,7 +16,8 @@ import (
 
 const testMaxWait = 2 * time.Second
 
-// busyHandshakes returns a Handshakes and a node's credentials. All slots for unknown agents are occupied until release is called.
+// busyHandshakes returns a Handshakes and a node's credentials. The semaphore for unknown agents is full until the returned
+// function is called.
 func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.Open(t.Context(), memory.New(), nil)

@@ -18,8 +18,8 @@ const nodesChunk = 2000
 // routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
 
-// routeChangedLocked records a node's info and reports whether its routing has changed. rec is nil for a deleted node. Node info
-// changes with every image pull, which must not wake all sessions.
+// routeChangedLocked records the routing fields of a node's info and reports whether they have changed. rec is nil if the node
+// was deleted. Other fields change with every image pull, and such changes must not wake all sessions.
 func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	if rec == nil {
 		delete(d.routes, node)
@@ -30,7 +30,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	return d.routes[node] != before
 }
 
-// mark records that the route to a node may have changed. The empty name marks all nodes.
+// mark records that the route to a node may have changed. If the node name is empty, all nodes are marked.
 func (s *session) mark(node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -45,7 +45,8 @@ func (s *session) takeMarked() map[string]bool {
 	return marked
 }
 
-// sendNetwork sends the changed routes of the pod network, or all routes in a full sync. It skips agents outside the pod network.
+// sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes. It sends nothing if the node is
+// not part of the pod network.
 func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
 	names := s.takeMarked()
 	if !s.inNetwork || !full && len(names) == 0 {

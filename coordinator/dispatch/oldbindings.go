@@ -16,8 +16,8 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's old bindings that were started from this agent's data directory. The agent cannot know whether
-// the processes of any other binding have exited.
+// oldBindings returns the node's old bindings, which were replaced while their pods might still be running. It omits bindings
+// that were started from another data directory, because this agent cannot know whether their processes have exited.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -40,7 +40,7 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	return old, nil
 }
 
-// deleteOldBindings deletes old bindings whose processes have exited, which unblocks the fenced pods that wait for them.
+// deleteOldBindings deletes old bindings whose processes have exited. Fenced pods that were waiting for these processes can then start.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn
@@ -54,8 +54,8 @@ func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error
 	return nil
 }
 
-// releaseStopped deletes the old bindings that the agent reports as stopped. An error ends the session, and the agent repeats its
-// reports in the next one.
+// releaseStopped deletes the old bindings that the agent reports as stopped. An error ends the session. The agent then repeats
+// its reports in the next session.
 func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil

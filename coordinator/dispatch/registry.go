@@ -2,7 +2,8 @@ package dispatch
 
 import "sync"
 
-// Registry contains the open sessions. It is built before the Dispatch, so that the dependencies of the Dispatch can wake sessions.
+// Registry contains the open sessions. It is a separate type, so that components that are created before the Dispatch can also
+// wake sessions.
 type Registry struct {
 	mu       sync.Mutex
 	sessions map[string]*session // by node

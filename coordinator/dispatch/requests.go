@@ -46,12 +46,14 @@ type request struct {
 	input <-chan *agentv1.InteractResponse
 	// forward is true for a port-forward request.
 	forward bool
-	// consumed counts the input bytes that the agent has acknowledged since sendInput last read it. consumedMore signals an increase.
+	// consumed counts the input bytes that the agent has acknowledged. sendInput resets the counter when reading it. The channel
+	// consumedMore signals that the counter has increased.
 	consumed     atomic.Int64
 	consumedMore chan struct{}
 }
 
-// inputWindow is the flow-control window for input, in bytes. The last message sent may exceed it.
+// inputWindow is the number of input bytes that may be sent to an agent without an acknowledgement. The last message may exceed
+// this limit.
 const inputWindow = 32 << 10
 
 type requestTable struct {
@@ -62,8 +64,8 @@ type requestTable struct {
 
 func newRequestTable() *requestTable { return &requestTable{open: map[uint64]*request{}} }
 
-// Ask sends a request to a node and calls take for each message of the response. It returns when the response ends, take fails or
-// ctx is canceled. The error is ErrNoSession if the node has no session or loses it.
+// Ask sends a request to a node and passes each message of the response to the callback. It returns when the response ends, the
+// callback fails, or ctx is canceled. It returns ErrNoSession if the node has no session, or if the session ends.
 func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
@@ -187,8 +189,9 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// findRequest returns the request with the given ID. The response must come over the connection of the session that received the
-// request, and must use the matching type of stream.
+// findRequest returns the request with the given ID, for which a response has arrived. The response must arrive on the same
+// connection that the request was sent on. It must also use the right type of stream: Interact for requests with input, and
+// Answer for other requests.
 func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
@@ -200,9 +203,9 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*r
 	return nil, errRequestGone
 }
 
-// relay runs the callback take, which reads the response stream, and passes its final error to the requester. If the request is
-// canceled, relay does not wait for take, because the stream may be idle for a long time. The callback then exits when the gRPC
-// handler returns.
+// relay runs a callback that reads the response stream, and passes the callback's error to the requester. If the request is
+// canceled, relay returns without waiting for the callback, because the stream may be idle for a long time. The callback then
+// exits when the gRPC handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()
@@ -217,7 +220,7 @@ func (q *request) relay(ctx context.Context, take func() error) error {
 	}
 }
 
-// deliver blocks until the requester has received the part.
+// deliver passes one part of the response to the requester, and blocks until it is received.
 func (q *request) deliver(ctx context.Context, a responsePart) error {
 	select {
 	case q.parts <- a:
@@ -259,7 +262,7 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	})
 }
 
-// sendInput forwards input to the agent within the flow-control window.
+// sendInput forwards input to the agent. It pauses while inputWindow or more bytes are unacknowledged.
 func (q *request) sendInput(stream agentv1.AgentService_InteractServer) {
 	free := int64(inputWindow)
 	for {

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// afterRestore marks the store as restored, with the restore window still open.
+// afterRestore marks the store as restored from a snapshot. The waiting period after the restore is not over yet.
 func (w *world) afterRestore() *restored.Recovery {
 	w.t.Helper()
 	w.restored(true)

@@ -15,11 +15,13 @@ import (
 // maxChunkBytes is the size at which a list is split into several messages. A single object is never split.
 const maxChunkBytes = 1 << 20
 
-// drainDelay is how long a pod keeps running after it has left its Services. It covers the update of all nodes' rules and the TTL of
-// DNS answers, so a program that exits at SIGTERM loses no request.
+// drainDelay is how long a pod keeps running after it was removed from its Services. In this time, all nodes update their
+// forwarding rules, and cached DNS answers expire. No request is therefore lost, even if the program exits immediately on
+// SIGTERM.
 const drainDelay = time.Second
 
-// draining reports whether a pod's stop request must still be withheld from the agent. The session is woken when the delay is over.
+// draining reports whether the request to stop a pod must still be delayed, so that its Services can first stop sending traffic
+// to it. A timer wakes the session when the delay is over.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
 	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {
@@ -37,7 +39,7 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	return time.Since(sent.drainStart) < delay
 }
 
-// sendServices sends the routes of the changed Services, or of all Services in a full sync.
+// sendServices sends the routes of the Services that have changed. If full is true, it sends the routes of all Services.
 func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	m := &agentv1.Services{Full: full}

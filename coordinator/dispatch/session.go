@@ -32,10 +32,11 @@ const (
 	helloTimeout = 5 * time.Second
 	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the agent's timeout for the full sync.
 	localPodsTimeout = 4 * time.Second
-	// maxOpening limits how many sessions are opened concurrently. A slow session stops counting after openSlotTimeout.
+	// maxOpening limits how many sessions are opened concurrently. After openSlotTimeout, a slow session no longer counts toward
+	// the limit.
 	maxOpening      = 64
 	openSlotTimeout = 2 * time.Second
-	// maxChunkPods limits the assignments in one message, in addition to maxChunkBytes.
+	// maxChunkPods limits the number of assignments in one message. The size limit maxChunkBytes also applies.
 	maxChunkPods = 200
 	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session starts with a full sync.
 	maxQueued = 256
@@ -68,7 +69,7 @@ type session struct {
 	// inNetwork is true if the node is part of the pod network.
 	inNetwork bool
 
-	// The sent fields record the state that the agent has received. Only the sending goroutine uses them.
+	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
 	sent         map[string]sentPod
 	sentNodes    map[string]spec.NetworkNode // by name
 	sentOwn      netip.Prefix
@@ -92,7 +93,8 @@ type sentPod struct {
 	epoch, revision int64
 	stop            bool
 	handle          uint32
-	// ending is true once the agent was asked to stop the pod. drainStart is set while that request is delayed.
+	// ending is true once the agent was asked to stop the pod. If that request is delayed, drainStart is the time at which the
+	// delay began.
 	ending     bool
 	drainStart time.Time
 }
@@ -117,7 +119,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
-	// Wait before opening the lease, because the leader expects timely renewals from then on.
+	// Wait in the queue before opening the lease. Once the lease is open, the leader expects the agent to renew it on time.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -146,7 +148,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer d.dismiss(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// The fence requires that the full sync comes from a view that includes the opened lease.
+	// Wait until the cache includes the write that opened the lease. Fencing is safe only if the full sync is at least that recent.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -185,7 +187,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// Load the node's replaced bindings. They cannot appear in this session's assignments, so the agent will not start them again.
+	// Load the node's old bindings, which newer bindings have replaced. This session never assigns them, so the agent will not
+	// start their pods again.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -228,8 +231,8 @@ func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 	}
 }
 
-// receiveWithin reads one message. If none arrives within d, it returns the given timeout error. After any error the gRPC handler
-// must return, which ends the pending read.
+// receiveWithin reads one message. If no message arrives within the duration d, it returns the given timeout error. After an
+// error, the read may still be pending. The gRPC handler must then return, so that the read ends.
 func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, timeout error) (*agentv1.ConnectRequest, error) {
 	var m *agentv1.ConnectRequest
 	var err error
@@ -249,7 +252,8 @@ func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, t
 // maxLocalPods limits the number of local pods that an agent may report.
 const maxLocalPods = 5000
 
-// receiveLocalPods reads the agent's list of local pods, which confirms bindings after a restore.
+// receiveLocalPods reads the list of pods that the agent has on its node. After a restore from a snapshot, this list is used to
+// confirm the stored bindings.
 func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
 	m, err := receiveWithin(s.ctx, stream, localPodsTimeout, errLocalPods)
 	h := m.GetHoldings()
@@ -382,7 +386,8 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 	}
 }
 
-// handleResults records a batch of probe results. It drops results with unknown handles, which belong to removed pods.
+// handleResults records a batch of probe results. Each result identifies its probe by a number. Results with an unknown number
+// belong to removed pods and are dropped.
 func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 	batch, err := wire.ResultsFromProto(pb)
 	if err != nil {

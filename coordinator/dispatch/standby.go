@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// sendStandbyImages sends the images that the node should pull ahead, if they have changed. It includes only the registry
-// credentials from the pull secrets, and no other Secret data.
+// sendStandbyImages sends the list of images that the node should pull in advance, if the list has changed. The message includes
+// the registry credentials from the pull secrets, but no other Secret data.
 func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil

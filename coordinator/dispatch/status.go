@@ -36,7 +36,7 @@ func (p *pendingStatus) notYours(v *store.View) bool {
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
 }
 
-// statusQueue is a FIFO queue that keeps only the latest status of each pod, so the number of pods limits its size.
+// statusQueue is a FIFO queue that keeps only the latest status of each pod. Its length therefore never exceeds the number of pods.
 type statusQueue struct {
 	mu    sync.Mutex
 	byPod map[spec.ObjectName]pendingStatus
@@ -62,7 +62,8 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final and is never replaced. It is attributed to the latest session, because writes for closed sessions fail.
+	// A Stopped status is final and is never replaced. However, it must be written on behalf of the newest session, because a
+	// write for a closed session would fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -87,11 +88,11 @@ func (q *statusQueue) take(n int) []pendingStatus {
 	return batch
 }
 
-// statusWriters is the number of concurrent status writers. One prepares a batch while the store applies the other's batch. More
-// writers add no throughput and delay other writes.
+// statusWriters is the number of goroutines that write statuses. With two writers, one can prepare a batch while the other waits
+// for the store. More writers would not increase the throughput, and would delay unrelated writes.
 const statusWriters = 2
 
-// statusQueues shards statuses by pod, so that the statuses of one pod are written in order.
+// statusQueues distributes statuses over several queues. All statuses of a pod go to the same queue, so that they are written in order.
 type statusQueues struct {
 	seed   maphash.Seed
 	queues [statusWriters]*statusQueue
@@ -109,8 +110,8 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// handleStatuses queues the statuses of the node's current bindings. It rejects all others immediately with NotYours, because
-// they could displace a valid status in the queue.
+// handleStatuses queues the statuses that belong to the node's current bindings. Any other status could replace a valid status in
+// the queue, so it is rejected immediately with NotYours.
 func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
@@ -134,7 +135,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	if batch.GetComplete() { // the agent has reported all its pods, so the remaining old bindings are not running
+	if batch.GetComplete() { // the agent has reported all its pods, so the pods of any unreported old bindings are not running
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}
@@ -162,13 +163,13 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 	}
 }
 
-// sameStatus reports whether two statuses have the same encoding. It tries the cheaper comparisons first, because reconnecting
-// agents resend all their statuses unchanged.
+// sameStatus reports whether two statuses have the same encoding. It tries cheaper comparisons before it encodes them. Speed
+// matters here, because reconnecting agents resend all their statuses unchanged.
 func sameStatus(a, b *spec.ReportedStatus) bool {
 	return !obviouslyDiffer(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
 }
 
-// obviouslyDiffer compares the fields that change most often. A false result is not conclusive.
+// obviouslyDiffer compares only the fields that change most often. If it returns false, the statuses may still differ in other fields.
 func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 	return a.Epoch != b.Epoch || a.Stopped != b.Stopped || a.Status.Phase != b.Status.Phase ||
 		!slices.EqualFunc(a.Status.Conditions, b.Status.Conditions, func(x, y spec.Condition) bool {
@@ -176,8 +177,8 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 		})
 }
 
-// writeBatch writes and acknowledges statuses. Each write is conditional on the binding's epoch and on the session's lease. It
-// returns false if the batch must be retried, which is safe because the writes are idempotent.
+// writeBatch writes and acknowledges statuses. Each write succeeds only if the pod's binding and the session's lease are
+// unchanged. The function returns false if the batch must be retried. Retrying is safe, because the writes are idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -199,7 +200,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	}
 	var txns []store.Txn
 	var writes []pendingStatus
-	var leases []int64 // the lease revision in each write's condition
+	var leases []int64 // for each write, the revision that the node's lease must still have
 	for _, p := range batch {
 		if p.notYours(v) {
 			answer(p, false)
@@ -255,7 +256,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					d.statuses.of(p.name).putBack(p) // a shutdown extension began or ended during the write
+					d.statuses.of(p.name).putBack(p) // the lease record changed during the write, because its extension for a shutdown began or ended
 				} else {
 					p.from.cancel(errLease) // the agent resends the status in its next session
 				}

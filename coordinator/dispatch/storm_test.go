@@ -32,8 +32,8 @@ func (leaseRecords) Closed(string, int64)                          {}
 func (l leaseRecords) Revision(node string, _ int64) (int64, bool) { r, ok := l[node]; return r, ok }
 func (leaseRecords) Bye(string, int64, time.Duration)              {}
 
-// BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time to the last acknowledgement
-// on an embedded etcd with fsync. It also measures the latency of an unrelated write every 50 ms.
+// BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time until the last
+// acknowledgement. It uses an embedded etcd with fsync. Every 50 ms, it also makes an unrelated write and measures its latency.
 func BenchmarkStorm(b *testing.B) {
 	const nodes, pods = 500, 30
 	log := slog.New(slog.DiscardHandler)

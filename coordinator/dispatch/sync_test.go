@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// service creates a Service that selects pods by the label app.
+// service creates a Service that selects the pods whose "app" label has the given value.
 func (w *world) service(name, app string) {
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, &spec.Service{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "svc-" + name},
@@ -27,7 +27,7 @@ func (w *world) service(name, app string) {
 	})
 }
 
-// pod creates a bound pod with the label app and a status.
+// pod creates a pod with the given "app" label, binds it to node-2, and stores its status.
 func (w *world) pod(name, app, ip string, ready bool) {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
@@ -48,7 +48,8 @@ func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
-	// expect reads messages until the agent has received these addresses for each Service.
+	// known contains the addresses that the agent has received for each Service. The function expect reads messages until these
+	// addresses equal its argument.
 	known := map[string]string{}
 	expect := func(want map[string]string) {
 		t.Helper()

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// handleUsage records a usage report. It drops containers with unknown handles, which belong to removed pods.
+// handleUsage records a usage report. The report identifies each container by a number. Containers with an unknown number belong
+// to removed pods and are dropped.
 func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {

@@ -22,7 +22,7 @@ func (a *agent) sendUsage(containers ...wire.HandleUsage) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Usage{Usage: wire.UsageBatchToProto(u, 0, containers)}})
 }
 
-// waitForUsage polls the usage report of node-1 until wanted returns true.
+// waitForUsage polls the usage report of node-1 until the callback returns true.
 func (w *world) waitForUsage(what string, wanted func(*usage.Report) bool) *usage.Report {
 	w.t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; {

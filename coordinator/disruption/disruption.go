@@ -1,6 +1,7 @@
-// Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an eviction. It does no I/O. The
-// caller must serialize concurrent evictions, by rewriting the state record of each affected budget in the eviction's
-// transaction.
+// Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an eviction. It does no I/O.
+//
+// The caller must serialize concurrent evictions. To do so, each eviction's transaction must rewrite the state record of every
+// affected budget.
 package disruption
 
 import "github.com/musterhq/muster/internal/spec"

@@ -20,7 +20,8 @@ func budget(minAvailable, maxUnavailable *spec.IntOrPercent) *spec.PodDisruption
 	}}
 }
 
-// group returns n pods, of which the given number are ready. They belong to one Deployment, or are bare if replicas is negative.
+// group returns n pods, of which the given number are ready. If replicas is negative, the pods have no owner. Otherwise, they
+// belong to one Deployment.
 func group(n, ready int, replicas int32) (pods []Pod) {
 	for i := range n {
 		p := Pod{
@@ -154,7 +155,7 @@ func TestAllows(t *testing.T) {
 	}
 }
 
-// evictionRead is the state that an eviction has read but not yet acted on.
+// evictionRead represents an eviction in progress. It contains the state that the eviction has read before its write.
 type evictionRead struct {
 	pods  []Pod
 	state int // the budget state's revision
@@ -217,7 +218,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				}
 				wasReady := p.Ready && pods[s.pod].Ready
 				if !p.Ready && pods[s.pod].Ready {
-					continue // the eviction is also conditional on the pod's status
+					continue // a real eviction would fail, because the pod's status has changed
 				}
 				state++
 				pods[s.pod].Leaving = true

@@ -1,6 +1,7 @@
-// Package election elects one coordinator as the leader. The leader owns a key in the store, attached to an etcd lease that it
-// keeps alive. All its writes are conditional on that key, so late writes of a deposed leader fail. This lease is unrelated to
-// node leases.
+// Package election elects one coordinator as the leader. The leader owns a key in the store. The key is attached to an etcd
+// lease, which the leader keeps alive. This lease is unrelated to node leases.
+//
+// Every write of the leader requires that the key is unchanged. Delayed writes of a former leader therefore fail.
 package election
 
 import (
@@ -29,17 +30,18 @@ const retryDelay = 200 * time.Millisecond
 
 // Config configures an Elector.
 type Config struct {
-	// Owner identifies this run of the coordinator.
+	// Owner identifies the running coordinator. It changes with each restart.
 	Owner string
-	// TTL is how long the key outlives a crashed leader. The default is 5 s and the minimum is 2 s.
+	// TTL is how long the leader key remains after the leader has crashed. The default is 5 s and the minimum is 2 s.
 	TTL time.Duration
-	// Exclusive means that no other coordinator can be active on the store, so an existing key is stale and is taken over immediately.
+	// Exclusive means that no other coordinator can be active on the store. An existing leader key must then be stale, so the
+	// Elector takes it over immediately.
 	Exclusive bool
 }
 
 // Term is one period of leadership.
 type Term struct {
-	// Owner identifies the run of the coordinator that leads.
+	// Owner is the Config.Owner of the leading coordinator.
 	Owner string
 	// Revision is the revision at which the leader wrote its key.
 	Revision int64
@@ -61,8 +63,9 @@ func New(cfg Config, s store.Store, log *slog.Logger) *Elector {
 	return &Elector{cfg: cfg, store: s, log: log}
 }
 
-// Run calls lead for each term, with a context that is canceled when the leadership is lost. If lead returns nil, Run resigns and
-// campaigns again. Run resigns and returns when ctx is canceled, lead fails or the store is closed.
+// Run campaigns for leadership and calls the callback each time it is elected. The callback's context is canceled when the
+// leadership is lost. If the callback returns nil, Run resigns and campaigns again. If the callback fails, ctx is canceled or the
+// store is closed, Run resigns and returns.
 func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term) error) error {
 	failing := false
 	for {
@@ -81,7 +84,7 @@ func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term
 		case errors.Is(err, ErrNotLeader):
 			e.log.Warn("leadership lost", "err", err)
 		case elected && err != nil:
-			return err // lead failed
+			return err // the callback returned an error
 		case err != nil && !failing:
 			failing = true
 			e.log.Warn("campaign failed", "err", err)
@@ -115,7 +118,8 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		}
 		free := store.Cond{Key: Key}
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// A key with this run's ID is left from an earlier term or an unconfirmed write. Rewrite it under the new lease.
+			// Wait if another coordinator owns the key. A key with our own ID is left from an earlier term, or from a write whose
+			// result was unknown. Such a key is rewritten with the new lease.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
 				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
@@ -170,14 +174,14 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 	}
 }
 
-// keepAlive renews the lease once, and gives up when the next renewal is due.
+// keepAlive renews the lease once. The call times out when the next renewal is due.
 func (e *Elector) keepAlive(ctx context.Context, id store.LeaseID) error {
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.TTL/3)
 	defer cancel()
 	return e.store.KeepAlive(ctx, id)
 }
 
-// runTerm calls lead and cancels its context when the leadership is lost.
+// runTerm runs the callback for one term. It cancels the callback's context when the leadership is lost.
 func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
 	defer e.revoke(id)
 	ctx, depose := context.WithCancelCause(ctx)
@@ -243,7 +247,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		}
 		recs, revision, err := e.store.List(ctx, store.Leader)
 		if err != nil {
-			continue // the next watch fails with ErrCompacted again, which retries the list
+			continue // the next watch will fail with ErrCompacted again, so the List call is retried
 		}
 		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
 			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)
@@ -252,7 +256,8 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 	}
 }
 
-// revoke deletes the key, so that the next leader need not wait for the TTL. It has its own timeout because it also runs during shutdown.
+// revoke revokes the etcd lease, which deletes the leader key. The next leader then does not have to wait for the TTL. The call
+// uses a separate context, because it must also work during shutdown.
 func (e *Elector) revoke(id store.LeaseID) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

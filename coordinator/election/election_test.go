@@ -140,7 +140,8 @@ func TestALoneCandidateTakesOverItsEarlierRunAtOnce(t *testing.T) {
 	})
 }
 
-// runCandidate runs one candidate in the background until the test ends, and returns a function that stops it and waits.
+// runCandidate runs one candidate in the background until the test ends. The returned function stops the candidate and waits for
+// it to exit.
 func runCandidate(t *testing.T, s store.Store, cfg Config, lead func(context.Context, Term) error) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -177,7 +178,7 @@ func TestALeaderThatIsCutOffFromTheStoreStopsLeading(t *testing.T) {
 					}
 					return nil
 				})
-				s.HoldWatches() // also hide the deletion of the key
+				s.HoldWatches() // the leader must not see that its key is deleted
 				s.On(func(c storetest.Call) storetest.Fault {
 					if c.Op == storetest.KeepAlive {
 						return fault
@@ -528,8 +529,8 @@ func TestTheRunEndsWithTheStore(t *testing.T) {
 	})
 }
 
-// TestTermsNeverOverlapInTheStore runs three candidates on a store that loses, delays and rejects requests. No write of a term
-// may follow a write of a later term, and a leader must emerge once the faults end.
+// TestTermsNeverOverlapInTheStore runs three candidates on a store that loses, delays and rejects requests. Once a new leader has
+// written something, all writes of earlier leaders must fail. When the faults end, a leader must be elected.
 func TestTermsNeverOverlapInTheStore(t *testing.T) {
 	mark := store.Key{Family: store.Config, Name: "mark"}
 	rapid.Check(t, func(rt *rapid.T) {

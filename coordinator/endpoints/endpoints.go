@@ -1,8 +1,8 @@
-// Package endpoints computes the endpoints of each Service: the unfinished pods that match its selector and have an IP address. A
-// Service without a selector uses the Endpoints object that a user has stored.
+// Package endpoints computes the endpoints of each Service. These are the unfinished pods that match its selector and have an IP
+// address. A Service without a selector uses the Endpoints object that a user has stored.
 //
-// Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts, so a pod stops
-// receiving traffic without an extra write when it becomes unready, is deleted or loses its node.
+// Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts. No extra write is
+// therefore needed to stop the traffic to a pod that becomes unready, is deleted or loses its node.
 package endpoints
 
 import (
@@ -32,8 +32,9 @@ type member struct {
 
 type backend struct {
 	spec.Endpoint
-	// unreachable marks a pod that is unready only because its node does not respond. lastResort is also set if the coordinator's
-	// own network may be the cause. A Service without ready pods sends its traffic to such pods.
+	// unreachable is true if the pod is unready only because its node does not respond. lastResort is also true if the cause may
+	// be a fault in the coordinator's own network. If a Service has no ready pods, it sends its traffic to the pods with
+	// lastResort set.
 	unreachable, lastResort bool
 }
 
@@ -47,13 +48,13 @@ type entry struct {
 	route   *spec.ServiceRoute // cached for all sessions; nil after a change
 	indexed label              // the key of this entry in Table.selecting
 	members map[string]backend // by the pod's name
-	changed int64              // latest revision of any input
+	changed int64              // highest revision of the records from which the entry was computed
 }
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
 type Table struct {
 	cache *store.Cache
-	// filled is closed once the first view has been processed.
+	// filled is closed once the table has been built for the first time.
 	filled chan struct{}
 
 	mu       sync.Mutex
@@ -61,7 +62,7 @@ type Table struct {
 	// pods is keyed by namespace and name. It covers only namespaces that have Services.
 	pods   map[string]map[string]*member
 	byNode map[string]map[spec.ObjectName]bool
-	// labelled indexes pods by each of their labels. selecting indexes Services by one label of their selector.
+	// The map labelled indexes pods by each of their labels. The map selecting indexes each Service by one label from its selector.
 	labelled  map[label]map[string]*member
 	selecting map[label]map[string]*entry
 	revision  int64
@@ -79,7 +80,7 @@ func (t *Table) Run(ctx context.Context) error {
 	return nil
 }
 
-// fill rebuilds the table from v, and notifies the watches of all previous and current Services.
+// fill rebuilds the table from v. It reports all Services to the watches as changed, including Services that no longer exist.
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,7 +112,7 @@ func (t *Table) namesLocked() map[spec.ObjectName]bool {
 	return names
 }
 
-// Wait blocks until the table is filled. Before that, it appears to have no Services. Wait fails only if ctx is canceled.
+// Wait blocks until the table has been built for the first time. Until then, the table is empty. Wait fails only if ctx is canceled.
 func (t *Table) Wait(ctx context.Context) error {
 	if !wake.Wait(ctx, t.filled) {
 		return ctx.Err()
@@ -143,7 +144,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.notifyLocked(dirty)
 }
 
-// lookup returns the member for a bound pod, or nil. Its endpoint is empty if the pod has no IP address or has finished.
+// lookup returns the table's data for a pod, or nil if the pod does not exist or is not bound. The endpoint field is empty if the
+// pod has no IP address or has finished.
 func lookup(v *store.View, name spec.ObjectName) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
@@ -166,7 +168,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
-// syncPodLocked updates a pod from v and adds the affected Services to dirty.
+// syncPodLocked updates a pod from the view v. It adds the names of the affected Services to the given set.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
@@ -238,7 +240,8 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	return true
 }
 
-// syncServicesLocked updates Services from v. It also loads the pods of each namespace that gets its first Service.
+// syncServicesLocked updates the named Services from the view v. When a namespace gets its first Service, it also loads the pods
+// of that namespace.
 func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
 	first := map[string]bool{}
 	for name := range names {
@@ -280,7 +283,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		return
 	}
 	uses := func(l label) int { return len(t.labelled[l]) + len(t.selecting[l]) }
-	for key, value := range s.Spec.Selector { // the rarest label gives the fewest candidates
+	for key, value := range s.Spec.Selector { // index the Service by its least common label, so that fewer pods need to be checked
 		if l := (label{name.Namespace, key, value}); e.indexed == (label{}) || uses(l) < uses(e.indexed) {
 			e.indexed = l
 		}
@@ -308,7 +311,8 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 	return e, true
 }
 
-// endpoints returns the entry as an Endpoints object. A Service without a selector has none until a user creates it.
+// endpoints converts the entry to an Endpoints object. It returns false if the Service has no selector and the user has not
+// created Endpoints for it.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
 	case e.manual != nil:
@@ -366,7 +370,7 @@ func (e *entry) newRoute() *spec.ServiceRoute {
 	return r
 }
 
-// HasSubstitute reports whether a pod is behind a Service that has another ready pod to take its traffic.
+// HasSubstitute reports whether another ready pod can take over the given pod's traffic, in at least one of its Services.
 func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -381,8 +385,8 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	return false
 }
 
-// targetPort returns the number of a target port. A named port is resolved by the first endpoint that has it, and otherwise
-// defaults to the Service's port.
+// targetPort returns the number of the pod port to which the Service port p forwards. A port name is looked up in the endpoints,
+// and the first match is used. If no endpoint has that name, the Service's own port number is used.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
 		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {
@@ -424,7 +428,7 @@ type Watch struct {
 	dirty map[spec.ObjectName]bool // guarded by t.mu
 }
 
-// Watch starts a watch, in which all existing Services initially count as changed. The caller must close it.
+// Watch starts a watch. The first call of Take returns all existing Services. The caller must close the watch.
 func (t *Table) Watch() *Watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -264,7 +264,8 @@ func naive(v *store.View, service string) string {
 	return strings.Join(all, ", ")
 }
 
-// checkRoutes checks the addresses that nodes get for the Service web, once the table has reached a revision.
+// checkRoutes waits until the table has reached the given revision. It then checks the addresses to which nodes would route the
+// Service "web".
 func (w *world) checkRoutes(revision int64, want ...string) {
 	w.t.Helper()
 	for at := int64(0); at < revision; <-time.After(time.Millisecond) {

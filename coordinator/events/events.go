@@ -1,5 +1,5 @@
-// Package events writes the events of agents and of the coordinator to the store, in batches and with an expiry. Repeated events
-// are aggregated earlier, by internal/event.
+// Package events writes the events of agents and of the coordinator to the store. Events are written in batches and expire
+// automatically. Package internal/event aggregates repeated events before they arrive here.
 package events
 
 import (
@@ -15,7 +15,8 @@ import (
 const (
 	// Retention is the minimum time that an event is kept after its last write. The maximum is twice as long.
 	Retention = time.Hour
-	// queueSize limits the events waiting to be written. On overflow new events are dropped, because the oldest usually show the cause.
+	// queueSize limits the number of events that wait to be written. If the queue is full, new events are dropped, because the
+	// oldest events usually show the cause of a problem.
 	queueSize = 4096
 )
 
@@ -29,7 +30,7 @@ type Writer struct {
 	granted time.Time
 }
 
-// New returns a Writer. It only queues events until Run is called.
+// New returns a Writer. Events stay in its queue until Run is called.
 func New(s store.Store, log *slog.Logger) *Writer {
 	return &Writer{store: s, log: log, in: make(chan spec.Event, queueSize)}
 }
@@ -73,7 +74,8 @@ func key(e *spec.Event) store.Key {
 	return store.Key{Family: store.Events, Namespace: e.Namespace, Name: e.Name}
 }
 
-// put attaches the batch to an etcd lease with a TTL of 2 × Retention. It creates a new lease every Retention, so no lease needs renewal.
+// put writes a batch of events and attaches them to an etcd lease with a TTL of 2 × Retention. Leases are never renewed. Instead,
+// put creates a new lease when the current lease is older than Retention.
 func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error {
 	for attempt := 0; ; attempt++ {
 		if w.lease == 0 || time.Since(w.granted) > Retention {

@@ -122,7 +122,7 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
-// The session of a machine without power, or of a hung agent, stays open until it times out.
+// If a machine loses power or its agent hangs, the session stays open until it times out.
 func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
 	for guard, want := range map[GuardResult]spec.Verdict{GuardSilent: spec.VerdictLost, GuardAgentDown: spec.VerdictAgentDown} {
 		f := newFleet(3, 1)

@@ -34,24 +34,27 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the normal limit for the delay of the leader loop. A longer delay does not count as silence of the nodes.
+	// MaxLoopLag is the longest delay of the leader loop that is considered normal. If the loop is delayed for longer, the nodes
+	// get that much extra time to renew their leases.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
-	// A new leader waits reconnectWait for agents to reconnect, unless their guards report a problem. Agents retry within 5 s.
-	// Handshakes compete for CPU time, so each disconnected node adds reconnectWaitPerNode. Every reconnect restarts the wait, up
-	// to maxReconnectWait in total.
+	// reconnectWait is how long a new leader waits for an agent to reconnect, unless the node's guard reports a problem. Agents
+	// retry within 5 s. The wait grows by reconnectWaitPerNode for each disconnected node, because TLS handshakes compete for CPU
+	// time. The wait restarts whenever a node reconnects, but the total is limited to maxReconnectWait.
 	reconnectWait, reconnectWaitPerNode, maxReconnectWait = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
-	// maxGrace limits how late renewals may be while nodes reconnect after a leader change.
+	// maxGrace limits the extra time that nodes get for their lease renewals while other nodes reconnect after a leader change.
 	maxGrace = 10 * time.Second
-	// maxWitnesses limits how many members are asked at a time to confirm a loss. While failover is frozen, a witness that could
-	// not reach the node is not asked again for AnswerTTL. Every answer expires after 1.5 × AnswerTTL.
+	// maxWitnesses limits how many gossip members are asked at a time to confirm the loss of a node.
+	//
+	// AnswerTTL is how long a witness's report that it could not reach the node is reused while failover is frozen. Every report
+	// expires after 1.5 × AnswerTTL.
 	maxWitnesses = 15
 	AnswerTTL    = 10 * time.Second
 	// breakerWindow is the period over which the circuit breaker counts lost nodes.
 	breakerWindow = time.Minute
-	// A node that is lost flapCount times within flapWindow becomes the last choice for placement. The penalty lasts
-	// minFlapPenalty, and doubles with each further loss up to maxFlapPenalty.
+	// If a node is lost flapCount times within flapWindow, it gets a penalty: it becomes the last choice for new pods. The first
+	// penalty lasts for minFlapPenalty. Each further loss doubles this duration, up to maxFlapPenalty.
 	flapCount      = 3
 	flapWindow     = 10 * time.Minute
 	minFlapPenalty = 2 * time.Minute
@@ -63,7 +66,7 @@ type Input struct {
 	Now time.Duration
 	// Wall is the wall-clock time at Now. It is used only for display.
 	Wall time.Time
-	// LoopLag is how much later than planned the leader loop runs this pass.
+	// LoopLag is the delay between the planned start and the actual start of this pass of the leader loop.
 	LoopLag time.Duration
 	// AgentGrace is how long pods stay on a node whose agent is down. LeaseTTL is the duration of node leases.
 	AgentGrace, LeaseTTL time.Duration
@@ -73,8 +76,9 @@ type Input struct {
 
 	// connected counts the nodes that have a session. observeFleet sets this field and the following ones.
 	connected int
-	// machines counts the nodes on other machines, except those that were lost long ago. Such a node also counts as reachable if
-	// it renews on time, or if its machine responds that the agent is not running.
+	// machines counts the nodes that do not run on the coordinator's machine, except nodes that were lost long ago. The field
+	// reachable counts how many of these nodes respond. A node responds if it renews its lease on time, or if its machine reports
+	// that the agent is not running.
 	machines, reachable int
 	// isolatedAt and lastReconnect are copied from the Tracker.
 	isolatedAt    time.Duration
@@ -85,9 +89,10 @@ type Input struct {
 type Plan struct {
 	// Status contains the node statuses to write.
 	Status map[string]spec.NodeStatus
-	// Check contains the nodes to check, with the number of witnesses to ask.
+	// Check maps each node that should be checked to the number of witnesses to ask.
 	Check map[string]int
-	// Evacuate contains the nodes whose pods may move, with the cause. Fenced pods must also wait for the fence.
+	// Evacuate maps each node whose pods may move to the cause. Fenced pods must additionally wait until their old instance is
+	// certainly dead.
 	Evacuate map[string]string
 	// Flapping contains the nodes that were lost repeatedly and are now the last choice for placement.
 	Flapping map[string]bool
@@ -95,7 +100,7 @@ type Plan struct {
 	Frozen string
 	// Reconnected is true if the coordinator was isolated and has just reached a node again.
 	Reconnected bool
-	// MovesPerSecond limits the rate of moves after a mass loss. Zero means no limit.
+	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
 	// Recheck is the latest time at which to call Decide again.
 	Recheck time.Duration
@@ -106,21 +111,24 @@ type Plan struct {
 type Tracker struct {
 	nodes   map[string]*node
 	started bool
-	// isolatedAt is when the coordinator was last isolated, or when it became leader. A node's silence before then proves nothing.
+	// isolatedAt is the last time at which the coordinator was cut off from most nodes, or else the time at which it became
+	// leader. If a node was silent before this time, the node may not be at fault.
 	isolatedAt time.Duration
 	isolated   bool
-	// lastReconnect is when an awaited node most recently reconnected.
+	// lastReconnect is the last time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
 	frozen        string
-	// frozenFor contains the nodes whose loss froze failover. readyAtFreeze is the number of Ready nodes before that loss.
+	// frozenFor contains the lost nodes that caused failover to freeze. readyAtFreeze is the number of nodes that were Ready
+	// before these nodes were lost.
 	frozenFor     map[string]bool
 	readyAtFreeze int
-	// resumedUntil is set by Resume. The circuit breaker is off until this time, and ignores all earlier losses.
+	// resumedUntil is set by Resume. Until this time, failover cannot freeze. Nodes that are lost before this time cannot cause a
+	// later freeze either.
 	resumedUntil time.Duration
 }
 
-// Timing returns when a node was last seen, when it stopped being Ready, and when it got its current verdict. ok is false if the
-// node is Ready or unknown.
+// Timing returns three points in time: when the node was last seen, when it stopped being Ready, and when it got its current
+// verdict. ok is false if the node is Ready or unknown.
 func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration, ok bool) {
 	n := t.nodes[name]
 	if n == nil || n.verdict == spec.VerdictReady {
@@ -129,7 +137,7 @@ func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration
 	return n.lastSeen, n.unreachableSince, n.since, true
 }
 
-// Decide updates the verdict of each node, applies the circuit breaker and returns the resulting plan.
+// Decide updates the verdict of each node, decides whether to freeze failover, and returns the resulting plan.
 func (t *Tracker) Decide(in Input) Plan {
 	p := Plan{
 		Status: map[string]spec.NodeStatus{}, Check: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},

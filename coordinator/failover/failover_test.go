@@ -78,7 +78,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 	return f.plan
 }
 
-// runFor calls Decide every 100 ms for d.
+// runFor advances the clock by d, and calls Decide every 100 ms.
 func (f *fleet) runFor(d time.Duration) Plan {
 	for end := f.now + d; f.now < end; {
 		f.tick(100 * ms)
@@ -86,7 +86,8 @@ func (f *fleet) runFor(d time.Duration) Plan {
 	return f.plan
 }
 
-// cut disconnects a node, sets its guard result to g, and adds a silent witness from each of the given zones.
+// cut disconnects a node and sets the result of its guard check to g. For each of the given zones, it adds a witness that cannot
+// reach the node.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
 	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
@@ -496,7 +497,7 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	lose := func() {
 		f.cut("n1", GuardRefused)
 		f.runFor(sec)
-		f.node("n1").Guard = GuardAgentRuns // a brief response does not start a new outage
+		f.node("n1").Guard = GuardAgentRuns // the guard responds briefly, which must not make this loss count twice
 		f.tick(100 * ms)
 		f.node("n1").Guard = GuardRefused
 		f.tick(100 * ms)
@@ -563,7 +564,7 @@ func TestPodsStayNotReadyUntilTheirNodeIsReady(t *testing.T) {
 func TestCircuitBreaker(t *testing.T) {
 	for _, c := range []struct {
 		nodes, domains, lost int
-		confirmed            bool // all remaining nodes confirm the loss, instead of just one
+		confirmed            bool // if true, all remaining nodes confirm the loss; otherwise only one does
 		frozen               bool
 		paced                bool
 	}{
@@ -646,7 +647,8 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 }
 
 func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
-	for confirm, frozen := range map[int]bool{3: true, 4: false} { // out of seven members in other zones
+	// The key is the number of witnesses that confirm, out of seven in other zones.
+	for confirm, frozen := range map[int]bool{3: true, 4: false} {
 		f := newFleet(12, 3)
 		f.runFor(sec)
 		var w []string
@@ -671,7 +673,7 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 
 func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	for _, domains := range []int{1, 3} {
-		for confirm, frozen := range map[int]bool{7: true, 8: false} { // out of 15 witnesses
+		for confirm, frozen := range map[int]bool{7: true, 8: false} { // the key is the number of witnesses that confirm, out of 15
 			f := newFleet(300, domains)
 			f.runFor(sec)
 			w := slices.Repeat([]string{"elsewhere"}, confirm)
@@ -685,7 +687,7 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	}
 }
 
-// freeze returns a fleet of nine nodes in which failover is frozen, because four are lost and only one witness confirms it.
+// freeze returns a fleet in which failover is frozen. Four of its nine nodes are lost, and only one witness confirms the loss.
 func freeze(t *testing.T) *fleet {
 	t.Helper()
 	f := newFleet(9, 1)
@@ -831,12 +833,12 @@ func TestWitnessReportsExpire(t *testing.T) {
 	}
 }
 
-// The coordinator loses a zone with 110 of 300 nodes. Each round asks 15 of the other 190.
+// The coordinator loses contact with a zone that has 110 of the 300 nodes. In each round, 15 of the other 190 nodes act as witnesses.
 func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
 		name         string
-		silent, mute int // silent witnesses confirm the loss, and mute ones never respond
+		silent, mute int // how many witnesses confirm the loss (silent), and how many never respond (mute)
 		thaws        bool
 	}{
 		{"a rack is cut off with the coordinator", 20, 0, false},
@@ -918,8 +920,8 @@ func TestTimingDescribesCurrentOutage(t *testing.T) {
 	}
 }
 
-// For any signals, pods never leave a node that is on time or AgentDown, and never move while failover is frozen. Repeating
-// Decide with the same signals changes nothing.
+// The test checks three properties with random signals. Pods never leave a node that renews on time or is AgentDown. Pods never
+// move while failover is frozen. A second call of Decide with the same signals changes nothing.
 func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "nodes")

@@ -21,7 +21,7 @@ import (
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	recentlyReady, readyNow := 0, 0
 	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
-	hasPods, waiting := false, false // whether there are pods on lost nodes, and on unreachable nodes
+	hasPods, waiting := false, false // hasPods: a lost node has pods; waiting: an unreachable node has pods
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
@@ -49,7 +49,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			switch s := &in.Nodes[i]; {
 			case !recent[s.Node]:
 			case t.confirmed(s, in):
-				p.Check[s.Node] = min(p.Check[s.Node], 1) // keep witnesses free for the unconfirmed losses
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // ask at most one witness, so that the others can check unconfirmed losses
 			default:
 				confirmed = false
 				p.Check[s.Node] = max(p.Check[s.Node], min(readyNow, maxWitnesses))
@@ -82,8 +82,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
-// Resume unfreezes failover at a user's request and turns the circuit breaker off for breakerWindow. Nodes that are lost by then
-// cannot trip it again. Resume reports whether failover was frozen.
+// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
+// breakerWindow. Nodes that are lost before the end of that period cannot cause a later freeze either.
 func (t *Tracker) Resume(now time.Duration) bool {
 	if t.frozen == "" {
 		return false
@@ -92,22 +92,25 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// countsAsRecent reports whether the circuit breaker counts the loss of a node: the loss is recent, or failover is frozen because of it.
+// countsAsRecent reports whether a lost node counts toward freezing failover. That is the case if the node was lost recently, or
+// if failover is already frozen because of this node.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// confirmed is like corroborated, but remembers a positive result until a witness reaches the node. This is needed because the
-// set of witnesses changes over time.
+// confirmed reports whether the loss of a node is confirmed. Unlike Tracker.corroborated, it remembers an earlier confirmation
+// until some witness reaches the node. This is needed because different witnesses are asked over time.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
 }
 
-// corroborated reports whether the node's own machine or a quorum of witnesses confirms its loss. The quorum is half of the Ready
-// nodes in other zones, or half of all Ready nodes if there is no other zone. In a large fleet, it is half of maxWitnesses or
-// half of the reports received, whichever is more.
+// corroborated reports whether the loss of a node is confirmed, either by the node's own machine or by a quorum of witnesses.
+//
+// The quorum is half of the Ready nodes in other zones. If there is no other zone, it is half of all Ready nodes. In a large
+// fleet, only a sample of the nodes is asked. The quorum is then half of maxWitnesses or half of the received reports, whichever
+// is more.
 func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
@@ -115,7 +118,8 @@ func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	others, all := 0, 0
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local { // local nodes share the coordinator's network faults
+		// Nodes on the coordinator's machine would have the same network fault.
+		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local {
 			continue
 		}
 		all++

@@ -49,12 +49,13 @@ type Span struct {
 	// Phase is detect, confirm, fence, place, deliver, start or ready.
 	Phase      string
 	Start, End time.Time
-	// Reached is false for the phase in which the move was abandoned.
+	// Reached is true if the phase was completed. It is false if the move was abandoned during this phase.
 	Reached bool
 }
 
-// Spans returns the phases in order, omitting those with unknown boundaries. now and wall are the end of the move on the leader's
-// clock and on the wall clock. If the pod never became ready, the last span ends at that time.
+// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. Both arguments give the time at
+// which the move ended, first on the leader's clock and then on the wall clock. If the pod never became ready, the last span ends
+// at that time.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}

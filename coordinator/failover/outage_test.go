@@ -15,7 +15,8 @@ import (
 // The lease TTL and the safety margin of the simulated nodes.
 const lease, margin = 10 * sec, 2 * sec
 
-// network derives a fleet's signals from a simulated network between the coordinator and the nodes. The nodes always reach each other.
+// network simulates the network between the coordinator and the nodes, and computes the resulting Signals. The nodes can always
+// reach each other.
 type network struct {
 	*fleet
 	// random returns a duration between 0 and its argument, in steps of 100 ms.
@@ -28,12 +29,12 @@ type network struct {
 type path struct {
 	tcp, udp, guard bool // whether the session, gossip and guard checks get through
 	dead            bool // the node has failed permanently
-	// breaks is when the coordinator notices that the session is broken. back is when the agent reconnects.
+	// The coordinator notices the broken session at the time in "breaks". The agent reconnects at the time in "back".
 	breaks, back time.Duration
 	missed       time.Duration // when the node became silent although most others were reachable
-	// gossip is when the node's gossip state changes next.
+	// gossip is the time of the next change to the node's gossip state.
 	gossip time.Duration
-	// tested is when the running check completes, and found is its result.
+	// tested is the time at which the current guard check completes. The field "found" contains the result of that check.
 	tested time.Duration
 	found  GuardResult
 }
@@ -49,7 +50,7 @@ func newNetwork(nodes, local, domains int, random func(limit time.Duration) time
 	return w
 }
 
-// set changes the paths to a node.
+// set controls which kinds of traffic get through between the coordinator and node i.
 func (w *network) set(i int, tcp, udp, guard bool) {
 	p := &w.paths[i]
 	switch {
@@ -69,7 +70,7 @@ func (w *network) kill(i int) {
 	w.paths[i].dead = true
 }
 
-// run simulates the duration d.
+// run advances the simulation by d.
 func (w *network) run(d time.Duration) {
 	for end := w.now + d; w.now < end; {
 		w.step(100 * ms)
@@ -95,7 +96,7 @@ func (w *network) step(d time.Duration) {
 			p.missed = never
 		case p.missed == never:
 			p.missed = now
-		case now-p.missed > lease-sec: // heal the link, because a longer cut would rightly make the node Lost
+		case now-p.missed > lease-sec: // restore the link, because after a longer outage it would be correct to declare the node Lost
 			p.tcp, p.udp, p.guard, p.back, p.missed = true, true, true, now, never
 		}
 		switch {
@@ -107,7 +108,7 @@ func (w *network) step(d time.Duration) {
 		case now >= p.breaks:
 			s.Connected = false
 		}
-		w.silent[s.Node] = true // this function sets LastSeen itself
+		w.silent[s.Node] = true // keep fleet.tick from overwriting LastSeen
 		s.LeaseExpired = now-max(s.LastSeen, w.began) >= lease+margin
 		w.updateGossip(i, now)
 		w.checkNode(i, now)
@@ -140,7 +141,7 @@ func (w *network) updateGossip(i int, now time.Duration) {
 	}
 }
 
-// checkNode checks a node's guard and witnesses like package leader.
+// checkNode simulates how the leader checks a node through its guard and through witnesses.
 func (w *network) checkNode(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	if w.plan.Check[s.Node] == 0 {
@@ -274,7 +275,7 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes int
-		local int                                 // number of nodes, starting with the first, on the coordinator's machine
+		local int                                 // this many nodes, starting with n1, run on the coordinator's machine
 		setup map[string]func(f *fleet, n string) // how each missing node fails
 		leave int
 		why   string // expected reason for the freeze

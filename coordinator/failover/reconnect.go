@@ -6,8 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// observeFleet records the signals of all nodes and determines whether the coordinator is isolated, which means that it reaches
-// fewer than half of the other machines. It reports whether an isolated coordinator has reached a node again.
+// observeFleet records the signals of all nodes and determines whether the coordinator is isolated. A coordinator is isolated if
+// it reaches fewer than half of the other machines. The result is true if the coordinator was isolated and has now reached a node
+// again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
 	for i := range in.Nodes {
@@ -28,7 +29,8 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 	}
 	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
-	if t.isolated || in.LoopLag > MaxRenewalAge { // a long pause of the coordinator also blocks renewals
+	// A long pause of the coordinator counts as isolation, because nodes could not renew their leases.
+	if t.isolated || in.LoopLag > MaxRenewalAge {
 		t.isolatedAt = in.Now
 	}
 	if reconnected && quiet {
@@ -43,7 +45,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	return reconnected
 }
 
-// observeNode records the signals of one node. If the leader loop was delayed, that time does not count against the node.
+// observeNode records the signals of one node. If the leader loop was delayed, the node gets that much extra time to renew its lease.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
@@ -53,7 +55,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.lastReady = in.Now // it was Ready recently, so the circuit breaker must count it
+			n.lastReady = in.Now // the node was Ready recently, so it counts in the decision to freeze failover
 		}
 		if s.StoredFrozen {
 			if t.frozenFor == nil {
@@ -74,7 +76,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	return n
 }
 
-// awaitReconnect gives a node as much time to reconnect as after a leader change. An Unreachable node counts as Ready during that time.
+// awaitReconnect starts a period in which the node may reconnect. The period is the same as after a leader change. During this
+// period, an Unreachable node is treated as Ready.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
@@ -82,8 +85,9 @@ func (n *node) awaitReconnect(in *Input) {
 	}
 }
 
-// reconnectGrace returns how much later than usual a renewal may be while other nodes reconnect. The coordinator is busy then,
-// and may be slow to read renewals and guard responses. A node that gossip reports as dead gets no grace.
+// reconnectGrace returns the extra time that a node gets for its lease renewals while other nodes reconnect. The coordinator is
+// busy during that period, so it may be slow to read renewals and guard responses. The result is 0 if gossip reports the node as
+// dead.
 func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	grace := min(maxGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
 	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
@@ -92,8 +96,8 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting reports whether the fleet is still reconnecting. That is true for the duration pause after the wait began,
-// and after each reconnect of a node.
+// othersReconnecting reports whether more nodes are still expected to reconnect. It returns false if no node has reconnected for
+// the given duration, or if the whole wait has reached maxReconnectWait.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

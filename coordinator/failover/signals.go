@@ -9,7 +9,7 @@ import (
 // GuardResult is the result of contacting a node's guard process.
 type GuardResult uint8
 
-// The results of contacting a guard. GuardResult.answered depends on their order.
+// These are the possible results of contacting a guard. The method GuardResult.answered depends on their order.
 const (
 	// GuardUnknown means that the guard has not been contacted yet.
 	GuardUnknown GuardResult = iota
@@ -31,14 +31,16 @@ func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 // Witness is the report of another gossip member that tried to reach a node on the leader's behalf.
 type Witness struct {
 	Member, Domain string
-	// Guard is the member's result for the node's guard. AgentAnswered is true if the node's agent answered a gossip ping.
+	// Guard is the result of the witness's attempt to contact the node's guard. AgentAnswered is true if the node's agent
+	// answered a gossip ping.
 	Guard         GuardResult
 	AgentAnswered bool
-	// At is when the report arrived.
+	// At is the time at which the report arrived.
 	At time.Duration
 }
 
-// Reusable reports whether the witness confirmed the node's silence so recently that it need not be asked again.
+// Reusable reports whether this report can be used instead of asking the witness again. That is the case if the report is recent
+// and the witness could not reach the node.
 func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AnswerTTL }
 
 // Expired reports whether the report is too old to count.
@@ -50,27 +52,29 @@ func (w *Witness) Silent() bool { return !w.AgentAnswered && !w.Guard.answered()
 // Signals is everything that the leader currently knows about the health of one node.
 type Signals struct {
 	Node, Domain string
-	// Local is true if the node runs on the coordinator's machine, so a network fault cannot explain its silence.
+	// Local is true if the node runs on the coordinator's machine. If such a node stops responding, the cause cannot be a network fault.
 	Local bool
-	// Connected is true while the node has a session. LastSeen is the time of its last renewal, or zero if there was none in this run.
+	// Connected is true while the node has a session. LastSeen is the time of the node's last lease renewal. It is zero if the
+	// node has not renewed since the coordinator started.
 	Connected bool
 	LastSeen  time.Duration
-	// RestartGrace is the rest of the downtime that the agent announced before a planned restart.
+	// RestartGrace is the time that the agent has left to finish a planned restart. The agent announces the expected downtime
+	// before it stops.
 	RestartGrace time.Duration
 	// Member is the node's gossip state: "alive", "dead", "left", or empty if unknown.
 	Member string
-	// Guard is the result of the leader's own check. It is reset to GuardUnknown when the node is Ready.
+	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to GuardUnknown when the node is Ready.
 	Guard GuardResult
 	// Witnesses contains the latest report of each member since the node was last Ready.
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
 	Responded int
-	// HasPods is true if an unfinished pod is bound to the node. The caller may leave it unset if the node is OnTime.
+	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if the OnTime method returns true.
 	HasPods bool
 	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool
-	// The Stored fields mirror the node's status in the store. They show whether a write is needed, and let a new leader continue
-	// from the state of the previous one.
+	// These fields are a copy of the node's status in the store. They are used to decide whether the status must be written. They
+	// also let a new leader continue from the state of the previous leader.
 	Stored                       spec.Verdict
 	StoredCause                  string
 	StoredNotReady, StoredFrozen bool

@@ -19,8 +19,8 @@ const (
 
 func isCutOff(cause string) bool { return cause == causeDownCutOff || cause == causeLateCutOff }
 
-// Silent reports whether a node became unreachable without closing its session, which suggests a power or network failure. A
-// restarting agent closes its session.
+// Silent reports whether a node became unreachable without closing its session. This suggests a power or network failure, because
+// an agent that merely restarts would close its session.
 func Silent(s *spec.NodeStatus) bool {
 	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
 }
@@ -39,30 +39,31 @@ type node struct {
 	inherited bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than the agent grace.
 	graceExpired bool
-	// lastSeenRunning is when a check last found the agent running although its renewals were missing.
+	// lastSeenRunning is the last time at which a check found that the agent was running, although it did not renew its lease.
 	lastSeenRunning time.Duration
 	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
-	// unreachableSince is when the node stopped being Ready.
+	// unreachableSince is the time at which the node stopped being Ready.
 	unreachableSince time.Duration
-	losses           []time.Duration // when the node was lost while it had pods, within flapWindow
-	counted          bool            // the current outage is already in losses
+	losses           []time.Duration // times within flapWindow at which the node was lost while it had pods
+	counted          bool            // true if the current outage was already added to n.losses
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
 	lastReady        time.Duration // negative if the node was never Ready
 	confirmed        bool          // the loss was confirmed, and no witness has reached the node since
 }
 
-// judge returns the node's verdict and its cause. It handles nodes that are on time or still expected to reconnect, and leaves
-// the others to judgeAbsent.
+// judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
+// other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	ago := in.Now - n.lastSeen
 	awaited := n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
 	grace := n.reconnectGrace(s, in)
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
 	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
-	// A failed node may still have an open session, and awaitReconnect resets lastSeen. Only a real renewal makes it Ready again.
+	// A failed node becomes Ready again only after it really renews its lease. An open session is not enough, because it may be
+	// stale. A recent n.lastSeen is not enough either, because awaitReconnect resets that field.
 	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
 	switch {
 	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:
@@ -86,8 +87,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	return verdict, cause
 }
 
-// judgeAbsent returns the verdict for a node whose renewals are missing, based on its guard, its witnesses and its lease. known
-// is false if there is no new information and the previous verdict is kept.
+// judgeAbsent returns the verdict for a node that does not renew its lease. The verdict is based on the node's guard, the
+// witnesses and the lease. If there is no new information, it returns the previous verdict and false.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	why, whyCutOff := causeDown, causeDownCutOff
 	if s.Connected {
@@ -131,13 +132,15 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite reports whether a changed cause must be stored although the verdict is unchanged. Most such changes are not
-// worth a write. The exceptions are the warning on a Ready node, and whether the node is alive but cut off from the coordinator.
+// causeNeedsWrite reports whether a node's new cause must be stored although its verdict is unchanged. Most such changes are not
+// worth a write, but there are two exceptions. One is a change to the warning on a Ready node. The other is that the node
+// becomes, or stops being, cut off from the coordinator.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
 }
 
-// setVerdict records a verdict, updates the flapping penalty and reports whether the verdict changed.
+// setVerdict records a verdict and reports whether it has changed. It also updates the penalty that a node gets for being lost
+// repeatedly.
 func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
 		n.lastReady = in.Now

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodFamilies lists the store families whose records make up a Pod. Code that follows changes to pods must watch all of them.
-// The order matters: a record is checked against the records before it.
+// PodFamilies lists the store families whose records make up a Pod. Code that follows changes to pods must watch all of these
+// families. The order matters, because the function join checks each record against the records of earlier families.
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
 // NodeFamilies lists the store families whose records make up a Node.
@@ -33,7 +33,7 @@ type Pod struct {
 	// Binding is nil if the pod is not bound to a node. Epoch is the binding's revision.
 	Binding *spec.Binding
 	Epoch   int64
-	// Stop is set if the leader has told the agent to stop the current binding.
+	// Stop is set if the leader has told the agent to stop the pod on its current node.
 	Stop *spec.Stop
 	// Reported is the last status from an agent, or nil. It may belong to an earlier epoch; see Current.
 	Reported         *spec.ReportedStatus
@@ -50,7 +50,7 @@ func (p *Pod) Current() *spec.ReportedStatus {
 	return p.Reported
 }
 
-// Stopped reports whether the agent has permanently stopped the current binding.
+// Stopped reports whether the agent has permanently stopped the pod under its current binding.
 func (p *Pod) Stopped() bool {
 	h := p.Current()
 	return h != nil && h.Stopped
@@ -73,7 +73,7 @@ func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 	return join(v, name, pod, rev), true
 }
 
-// join adds the other records of a pod. It skips records that an earlier pod of the same name has left behind.
+// join combines a pod's spec with its other records. It skips records that belong to an earlier pod with the same name.
 func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	p := Pod{Pod: pod, PodRevision: rev, Revision: rev}
 	for _, family := range PodFamilies[1:] {
@@ -118,7 +118,8 @@ type Node struct {
 	Lease  *spec.NodeLease
 	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// These are the revisions of the records, or 0 for a missing record. Revision is the highest of all the node's records.
+	// The first three fields are the revisions of the User, Info and Lease records, or 0 if a record is missing. Revision is the
+	// highest revision of all the node's records.
 	UserRevision, InfoRevision, LeaseRevision, Revision int64
 }
 
@@ -137,7 +138,7 @@ func (n *Node) Meta() spec.Meta {
 	return m
 }
 
-// Label returns the value of a label as in Meta, or "" if it is not set.
+// Label returns the value of a label, or "" if it is not set. A value from the user overrides a value from the agent.
 func (n *Node) Label(name string) string {
 	if n.User != nil {
 		if v, ok := n.User.Labels[name]; ok {

@@ -176,7 +176,7 @@ func TestNewUIDReturnsRandomUUIDs(t *testing.T) {
 	}
 }
 
-// A record that is missing from its list would change without waking any watch.
+// If a record's family were missing from PodFamilies or NodeFamilies, watches would not notice changes to that record.
 func TestEveryRecordOfPodAndNodeHasAListedFamily(t *testing.T) {
 	for object, families := range map[reflect.Type][]store.Family{reflect.TypeFor[Pod](): PodFamilies, reflect.TypeFor[Node](): NodeFamilies} {
 		var records []string

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Index is a joined view of all pods and nodes, updated incrementally. The zero value is an empty index. It is not safe for
-// concurrent use, and Update modifies its pods and nodes in place.
+// Index contains all pods and nodes, each combined from its records in the store. It is updated incrementally, and Update
+// modifies its pods and nodes in place. The zero value is an empty index. An Index is not safe for concurrent use.
 type Index struct {
 	// View is the view that was last passed to Update.
 	View *store.View
@@ -20,7 +20,7 @@ type Index struct {
 	Nodes []*Node
 	// ByNode groups the pods by node name, and ByOwner by the UID of their owner.
 	ByNode, ByOwner map[string][]*Pod
-	// OldBindings has, by pod name, the replaced bindings whose processes may still run.
+	// OldBindings contains bindings that were replaced although their processes may still be running. It is keyed by pod name.
 	OldBindings map[spec.ObjectName][]OldBinding
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
@@ -102,8 +102,8 @@ func (s *Index) markDirty(p *Pod) {
 	}
 }
 
-// Unsettled returns the pods that are unbound, being deleted, stopped or on an evacuating node, sorted by name. The result may
-// include other pods.
+// Unsettled returns the pods that may need action from the leader, sorted by name. These are the pods that are unbound, being
+// deleted, stopped, or on one of the given nodes. The result may also include other pods.
 func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
 	n := len(s.unsettled)
 	for node := range evacuating {
@@ -129,7 +129,7 @@ func (s *Index) Pod(name spec.ObjectName) *Pod {
 	return s.Pods[i]
 }
 
-// find does a binary search for name in sorted pods.
+// find returns the index of the named pod in a sorted list, using binary search.
 func find(pods []*Pod, name spec.ObjectName) (int, bool) {
 	return slices.BinarySearchFunc(pods, name, func(p *Pod, n spec.ObjectName) int { return byName(p.Key(), n) })
 }
@@ -170,7 +170,8 @@ func (s *Index) rebuildGroups() {
 	}
 }
 
-// groupChange moves a pod between two keys of ByNode or ByOwner. An empty key means no group.
+// groupChange describes the move of a pod from one group of Index.ByNode or Index.ByOwner to another. An empty string means that
+// the pod is in no group.
 type groupChange struct {
 	pod      *Pod
 	from, to string
@@ -192,7 +193,7 @@ func regroup(groups map[string][]*Pod, pods []groupChange) {
 	}
 }
 
-// changedNames returns the sorted names of the records in families that differ between the two views.
+// changedNames returns the sorted names of the records that differ between the two views. It checks only the given families.
 func changedNames(v, earlier *store.View, families ...store.Family) []spec.ObjectName {
 	var names []spec.ObjectName
 	for _, f := range families {
@@ -208,12 +209,15 @@ func byName(a, b spec.ObjectName) int {
 	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 }
 
-// slabSize is the number of new entries that share one allocation, which makes full scans faster. It is small because a single
-// remaining entry keeps its whole slab in memory.
+// slabSize is the number of new entries that share one allocation. Sharing makes scans over all entries faster. The number is
+// small, because a single remaining entry keeps the whole allocation in memory.
 const slabSize = 64
 
-// merge looks up the changed names and returns all with entries added, updated or removed. Both slices must be sorted by name.
-// Updated entries keep their address. onChange gets the old and the new value of each entry, with nil for a missing one.
+// merge updates a list of entries and returns the new list. It looks up each changed name, and then adds, updates or removes the
+// entry with that name. Both slices must be sorted by name. Updated entries keep their address.
+//
+// The callback onChange receives the old and the new value of each changed entry. The old value is nil for an added entry, and
+// the new value is nil for a removed entry.
 func merge[T any](
 	all []*T, changed []spec.ObjectName, nameOf func(*T) spec.ObjectName, lookup func(spec.ObjectName) (T, bool),
 	onChange func(before, current *T),

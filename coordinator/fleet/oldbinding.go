@@ -9,9 +9,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves
-// automatically. Only a binding of the class fenced stops its own processes, so only such a binding can be replaced safely. If
-// the user has changed the pod's class since it was bound, the new class applies immediately.
+// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves automatically.
+//
+// A pod on a lost node stops by itself only if it was bound with the failover class "fenced". With any other class, a move could
+// create a second instance. If the user has changed the pod's class since it was bound, the new class applies immediately.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
@@ -28,14 +29,14 @@ func (p *Pod) StayReason() string {
 	return fmt.Sprintf("%s: run \"muster move %s --accept-risk -n %s\" once you know that the old instance is dead", why, p.Name, p.Namespace)
 }
 
-// OldBinding is a binding whose processes may still run, although it was replaced or its pod was deleted.
+// OldBinding is a binding that was replaced, or whose pod was deleted. Its processes may still be running.
 type OldBinding struct {
 	Key   store.Key
 	Epoch int64
 	*spec.Binding
 }
 
-// updateOldBindings applies the changes to old bindings between two views.
+// updateOldBindings updates the index with the old bindings that differ between the two views.
 func (s *Index) updateOldBindings(v, earlier *store.View) {
 	for k := range v.Since(earlier, store.Bindings) {
 		name, epoch, ok := k.OldBinding()
@@ -65,8 +66,9 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings that must end before p can be bound. Only a fenced pod waits. It waits for the
-// bindings of its own name and, if its Deployment has the Recreate strategy, for those of the Deployment's other pods.
+// BlockingBindings returns the old bindings that must end before p can be bound. Only fenced pods have to wait. Such a pod waits
+// for old bindings with the same pod name. If its Deployment has the Recreate strategy, it also waits for the old bindings of the
+// Deployment's other pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil
@@ -87,7 +89,7 @@ func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	return all
 }
 
-// WaitReason explains why old bindings keep p from being bound. It returns "" if there are none.
+// WaitReason returns a message for the user if p must wait for old bindings before it can be bound. Otherwise, it returns "".
 func (s *Index) WaitReason(p *spec.Pod) string {
 	before := s.BlockingBindings(p)
 	if len(before) == 0 {

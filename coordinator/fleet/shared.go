@@ -10,8 +10,8 @@ import (
 // idleTimeout is how long an unused SharedIndex keeps its data. It exceeds the usual interval between metrics scrapes.
 const idleTimeout = 2 * time.Minute
 
-// SharedIndex is an Index for occasional readers. It is safe for concurrent use. The index is large, so it is freed after
-// idleTimeout and rebuilt on the next Read.
+// SharedIndex is an Index for occasional readers. It is safe for concurrent use. Because the index is large, it is freed when it
+// has been unused for idleTimeout. The next call of Read rebuilds it.
 type SharedIndex struct {
 	cache *store.Cache
 
@@ -23,8 +23,9 @@ type SharedIndex struct {
 // NewSharedIndex returns an index of the cache's contents.
 func NewSharedIndex(cache *store.Cache) *SharedIndex { return &SharedIndex{cache: cache} }
 
-// Read updates the index and calls f with it under a lock. f must copy any Pod or Node that it keeps. A shallow copy is enough,
-// because stored records are immutable. After a rebuild, f gets a different *Index in which all nodes are dirty.
+// Read updates the index and passes it to the callback f, while holding a lock. The callback must copy any Pod or Node that it
+// keeps. A shallow copy is enough, because stored records are immutable. If the index had to be rebuilt, the callback gets a new
+// *Index whose DirtyNodes contains all nodes.
 func (s *SharedIndex) Read(f func(*Index)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

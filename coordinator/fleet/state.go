@@ -10,7 +10,7 @@ import (
 // PodState summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.
 type PodState string
 
-// The states of a pod. If several apply, the pod has the first of them.
+// These are the states of a pod. If several states apply, the first in this list is used.
 const (
 	Succeeded     PodState = "Succeeded"
 	Failed        PodState = "Failed"

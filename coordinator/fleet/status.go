@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodStatus returns the status that users see. Unlike Pod.LastStatus, it marks the pod as not ready if its node's verdict
-// requires that, or if the pod runs once and is orphaned.
+// PodStatus returns the status that users see. Unlike Pod.LastStatus, it marks the pod as not ready if the node's status has
+// PodsNotReady set. It does the same for a pod that has restartPolicy Never and is orphaned (see [Pod.Orphaned]).
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
@@ -28,7 +28,7 @@ func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
 // It ignores the health of the pod's node.
 func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }
 
-// statusOn returns the pod's status, marked as not ready if the status of its node requires that. node may be nil.
+// statusOn returns the pod's status. If node.PodsNotReady is true, an unfinished pod is marked as not ready. The argument may be nil.
 func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	if p.Current() == nil {
 		return p.pendingStatus()

@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// bind chooses nodes for the candidates and writes their bindings. After a mass loss it limits the rate of moves. It returns when
-// to run again.
+// bind chooses nodes for the given pods and writes their bindings. If many nodes were lost, it limits the rate of moves. It
+// returns the time at which it should be called again.
 func (t *termState) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
 	recheck := now + resyncInterval
 	if len(candidates) == 0 {
@@ -40,7 +40,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		request = append(request, p)
 	}
 	t.mu.Unlock()
-	// Leave the candidates out of their old nodes, so that they do not affect affinity or topology spread there.
+	// Do not count these pods on their old nodes. Otherwise, they would still affect affinity and topology spread there.
 	nodes := t.nodeCache.nodes(&t.index, names)
 	for i := range nodes {
 		n := &nodes[i]
@@ -83,8 +83,8 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 	return recheck
 }
 
-// pace returns how many pods the rate limit allows to move now. It also sorts the candidates: bare pods and pods of Deployments
-// without a ready pod come first.
+// pace returns how many pods may move now under the rate limit. It also sorts the candidates so that urgent pods come first. A
+// pod is urgent if it has no owner, or if its Deployment has no ready pod.
 func (t *termState) pace(now time.Duration, v *store.View, candidates []candidate) int {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
@@ -107,7 +107,7 @@ func (t *termState) pace(now time.Duration, v *store.View, candidates []candidat
 	return max(0, t.plan.MovesPerSecond-len(t.recentMoves))
 }
 
-// choice is a candidate with its chosen node. move is nil for a pod's first binding.
+// choice is a pod together with the node that was chosen for it. The move field is nil if this is the pod's first binding.
 type choice struct {
 	candidate
 	to string
@@ -117,8 +117,9 @@ type choice struct {
 	move         *failover.Move
 }
 
-// txn returns the transaction that writes the new binding. It requires that the pod, its old binding and the new node's info are
-// unchanged, so it fails if that node was deleted. For a fenced pod, c.extraTxn adds the condition on the sealed lease.
+// txn returns the transaction that writes the new binding. The transaction requires that the pod, its old binding and the new
+// node's info are unchanged. It therefore fails if the new node was deleted. For a fenced pod, c.extraTxn also requires that the
+// old node's lease is still sealed.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
@@ -161,7 +162,7 @@ func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move 
 	return move
 }
 
-// newMove returns the move record for a candidate, or nil for a pod's first binding.
+// newMove returns a record that tracks the move of a pod to the given node. It returns nil if this is the pod's first binding.
 func (t *termState) newMove(now time.Duration, c candidate, to string) *failover.Move {
 	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
 		m.ID, m.To = moveID(c.pod, m.From), to
@@ -181,14 +182,15 @@ func (t *termState) newMove(now time.Duration, c candidate, to string) *failover
 		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
-		m.Fenced = m.Judged // fast pods have no fence phase
+		m.Fenced = m.Judged // pods of the class "fast" do not wait for the fence
 	}
 	return m
 }
 
 func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p.Name, from, p.Epoch) }
 
-// trackMoves updates the moves in progress from pod statuses, and reports finished moves to metrics and traces.
+// trackMoves uses the latest pod statuses to update the moves that are in progress. It records metrics and traces for moves that
+// have finished.
 func (t *termState) trackMoves(now time.Duration) {
 	var changed []*failover.Move
 	for epoch, m := range t.moves {
@@ -222,7 +224,7 @@ func (t *termState) trackMoves(now time.Duration) {
 	t.writeMoves(changed)
 }
 
-// writeMoves stores the failover records of moves, and deletes the oldest records beyond maxFailoverRecords.
+// writeMoves stores a failover record for each move. If there are more than maxFailoverRecords, it deletes the oldest records.
 func (t *termState) writeMoves(moves []*failover.Move) {
 	if len(moves) == 0 {
 		return

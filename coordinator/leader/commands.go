@@ -39,8 +39,10 @@ var (
 	ErrFinished = errors.New("has finished: there is nothing to move")
 )
 
-// Move asks the agent to stop a pod, which is then bound to another node. A pod on a lost node normally moves automatically. If
-// it cannot move safely (see fleet.Pod.StayReason and fleet.Index.WaitReason), Move returns ErrSecondInstanceRisk unless acceptRisk is set.
+// Move asks the agent to stop a pod. The pod is then bound to another node.
+//
+// A pod on a lost node normally moves automatically. Some pods cannot move safely (see fleet.Pod.StayReason and
+// fleet.Index.WaitReason). For such a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -119,8 +121,8 @@ func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, whic
 	return nil
 }
 
-// Forget frees the name of a deleted pod although its processes may still be running on a lost node. If the node is not lost,
-// Forget does nothing and the agent stops the pod as usual.
+// Forget makes the name of a deleted pod available again, even though the pod's processes may still be running on a lost node. If
+// the node is not lost, Forget does nothing and the agent stops the pod as usual.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have removed the pod already
 		return err

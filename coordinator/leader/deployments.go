@@ -12,26 +12,27 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deploymentMemo lets the leader skip an unchanged Deployment. It is valid until the inputs or the pods change, or until the
-// deadline in due.
+// deploymentMemo records the inputs of the last decision about a Deployment, so that the leader can skip the Deployment while it
+// is unchanged. The memo becomes invalid when the inputs or the pods change, or at the time in the "due" field.
 type deploymentMemo struct {
 	seen deploymentInputs
 	due  time.Duration
 }
 
-// deploymentInputs contains the inputs of a Deployment's last decision, apart from its pods: store revisions and restart limiter state.
+// deploymentInputs contains the store revisions and the restart limiter state on which the last decision about a Deployment was
+// based. It does not cover the Deployment's pods.
 type deploymentInputs struct {
 	deployment, status, history int64
 	deferred                    string
 	deferredKnown               bool
 }
 
-// reconcileDeployments creates and deletes the pods of all Deployments. It returns when to run again.
+// reconcileDeployments creates and deletes the pods of all Deployments. It returns the time at which it should be called again.
 func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
-	// revisions sums the store revisions of each Deployment's history records, to detect changes.
+	// For each Deployment, add up the store revisions of its history records. A different sum shows that the history has changed.
 	revisions := map[string]int64{}
 	for rec := range v.All(store.DeployRevisions) {
 		r := rec.Value.(*spec.DeploymentRevision)
@@ -81,8 +82,8 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 	return recheck
 }
 
-// reconcileDeployment writes the decision of package workload for one Deployment, and returns when to run again. rec is the
-// Deployment's record, and st is its stored status or nil.
+// reconcileDeployment calls workload.Decide for one Deployment and writes the result to the store. It returns the time at which
+// it should be called again. rec is the Deployment's record, and st is its stored status or nil.
 func (t *termState) reconcileDeployment(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
@@ -100,7 +101,8 @@ func (t *termState) reconcileDeployment(
 	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool {
 		return restored.Unreported(p) && !onLostNode(v, p)
 	}) {
-		// Update only the status. Pods that have not reported since the restore may be healthy.
+		// Update only the status, and do not create or delete pods. Some pods have not reported since the restore, but they may
+		// be healthy.
 		out = workload.Decision{Status: out.Status}
 	}
 	due := now + resyncInterval

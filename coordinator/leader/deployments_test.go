@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deployment returns a Deployment with one container that runs command.
+// deployment returns a Deployment with one container that runs the given command.
 func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 	return &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
 		Replicas: replicas, Template: spec.PodTemplate{
@@ -127,7 +127,7 @@ func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 	})
 }
 
-// list reads a family from the store, bypassing the cache.
+// list reads all records of the family f directly from the store, bypassing the cache.
 func (w *world) list(f store.Family) iter.Seq[store.Record] {
 	w.t.Helper()
 	recs, _, err := w.store.List(w.t.Context(), f)

@@ -13,23 +13,25 @@ import (
 type dryRunner struct {
 	fleet     *fleet.SharedIndex
 	now       func() time.Duration
-	nodeCache nodeCache // guarded by the lock of fleet
+	nodeCache nodeCache // used only inside fleet.Read, which holds a lock
 
 	mu          sync.Mutex
 	feasibility *placement.Feasibility
 	until       time.Duration
 }
 
-// feasibilityTTLFactor is the lifetime of a cached Feasibility, as a multiple of its build time. Rebuilding uses at most 10% of a CPU.
+// feasibilityTTLFactor determines how long a Feasibility is cached: the time that it took to build is multiplied by this factor.
+// Rebuilding therefore uses at most 10% of a CPU.
 const feasibilityTTLFactor = 10
 
-// nodes returns the current nodes for placement, ignoring the pods in leave.
+// nodes returns the current nodes in the form that package placement needs. The given pods are not counted on their nodes.
 func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, leave) })
 	return nodes
 }
 
-// fits reports whether a recent snapshot of the fleet has a node for the pod. A false result is not conclusive.
+// fits reports whether the pod fits on some node, according to a cached snapshot of the nodes. Even if it returns false, the pod
+// may still fit.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {
@@ -55,18 +57,18 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	return why
 }
 
-// ExplainNodes returns, for each node, why the pod does not fit on it.
+// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return placement.Explain(l.dryRun.nodes(p.Key()), placement.PodOf(p))
 }
 
-// DryRun returns the node that a pod would be bound to now, or why there is none. It reserves nothing.
+// DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{placement.PodOf(p)})[0]
 	return d.Node, d.Why
 }
 
-// ExplainMove returns why a pod fits on no node other than its current one, or "" if it does fit elsewhere.
+// ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.
 func (l *Leader) ExplainMove(p *fleet.Pod) string {
 	request := placement.PodOf(p.Pod)
 	request.ExcludeNode = p.Node()

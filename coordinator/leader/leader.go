@@ -1,9 +1,11 @@
-// Package leader runs the control loop of the leading coordinator. Each pass reads one view of the store and the health signals
-// of the nodes, gets decisions from pure packages, and writes the results. Package failover decides whether pods may leave a
-// node, internal/fence when that is safe, placement where pods go, and workload which pods a Deployment needs.
+// Package leader runs the control loop of the leading coordinator. Each pass of the loop reads one view of the store and the
+// health signals of the nodes. It gets decisions from packages that do no I/O, and writes the results.
 //
-// Every write is conditional on the leadership and on the records that the decision used. A conflict is harmless, because the
-// competing write triggers another pass.
+// Package failover decides whether pods may leave a node, and package internal/fence decides when that is safe. Package placement
+// chooses the nodes for pods. Package workload decides which pods a Deployment needs.
+//
+// A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
+// conflict is harmless, because the competing write triggers another pass.
 //
 // term.go contains the loop and the steps of a pass. nodes.go checks nodes and seals their leases, pods.go decides which pods
 // need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests.
@@ -32,14 +34,15 @@ import (
 )
 
 const (
-	// minPause is the minimum delay between a store change and the next pass, which batches bursts of changes. The pause is also
-	// at least as long as the previous pass, so the loop uses at most half of a CPU.
+	// minPause is the minimum delay between a change in the store and the next pass of the loop. The delay lets one pass handle
+	// many changes. The loop also waits at least as long as the previous pass took, so it uses at most half of a CPU.
 	minPause = 20 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.
 	maxConcurrentWrites = 64
-	// checksPerSecond and checkBurst limit the rate of node checks. A new leader must check the whole fleet while the fleet reconnects.
+	// checksPerSecond and checkBurst limit the rate at which nodes are checked. A limit is needed because a new leader checks all
+	// nodes while it is also busy with their reconnects.
 	checksPerSecond, checkBurst = 1000, 500
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
@@ -52,17 +55,18 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// GuardChecker asks the guard at address whether the node's agent and pods are running. The guard has 400 ms to respond.
+// GuardChecker asks the guard at the given address whether the node's agent and pods are running. The guard has 400 ms to respond.
 type GuardChecker func(ctx context.Context, address string) failover.GuardResult
 
 // WitnessChecker asks live gossip members whether they can reach a node, preferring members in other zones. It passes each report
 // to the callback as it arrives, and returns the number of members that responded.
 type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
 
-// WitnessRequest describes one check of a node through witnesses.
+// WitnessRequest describes a request to other gossip members (witnesses) to check whether they can reach a node.
 type WitnessRequest struct {
 	Node *fleet.Node
-	// Max is the number of witnesses to ask. Each Round selects different witnesses, because some may never respond.
+	// Max is the number of witnesses to ask. Round numbers the checks of this node. Different witnesses are selected in each
+	// round, because some witnesses may never respond.
 	Max, Round int
 	// Answered contains the members whose last report is still valid. They count as responding, and are not asked again.
 	Answered map[string]bool
@@ -87,22 +91,22 @@ type Config struct {
 type Deps struct {
 	Store store.Store
 	Cache *store.Cache
-	// Fleet serves requests from outside the loop. The loop has a separate index.
+	// Fleet is the index of pods and nodes that is used for API requests. The leader loop has a separate index.
 	Fleet        *fleet.SharedIndex
 	Leases       Leases
 	CheckGuard   GuardChecker
 	AskWitnesses WitnessChecker
 	// Members returns the gossip state of each member by name.
 	Members func() map[string]string
-	// Rejoin makes the gossip contact its members again after an outage of the coordinator's network.
+	// Rejoin contacts the known gossip members again. It is called after an outage of the coordinator's network.
 	Rejoin func()
 	// IsLocal reports whether HOST:PORT is on this machine.
 	IsLocal func(address string) bool
 	Events  Events
 	// Wakeup lets other components trigger a pass. It may be nil.
 	Wakeup Wakeup
-	// RestartsDeferred returns why the liveness restarts of the Deployment with this UID are deferred, or "" if they are not.
-	// known is false until the agents have reported. The function may be nil.
+	// RestartsDeferred takes the UID of a Deployment. It returns the reason why the Deployment's liveness restarts are deferred,
+	// or "" if they are not. The second result is false until the agents have reported. The field may be nil.
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
@@ -119,7 +123,8 @@ type Metrics interface {
 	Failover(f *spec.Failover)
 }
 
-// Traces records each move when it ends. now is on the leader's clock, and outcome is one of the Outcome constants.
+// Traces records a trace for each move when the move ends. The argument now is a reading of the leader's clock, and outcome is
+// one of the Outcome constants.
 type Traces interface {
 	Moved(m *failover.Move, now time.Duration, outcome string)
 }
@@ -133,7 +138,8 @@ const (
 	OutcomeLeadershipLost = "unled"
 )
 
-// Leader runs the control loop and outlives individual terms. Its methods are safe for concurrent use, also between terms.
+// Leader runs the control loop. The same Leader is used for all terms of leadership. Its methods are safe for concurrent use,
+// even while this coordinator is not leading.
 type Leader struct {
 	cfg    Config
 	deps   Deps
@@ -148,7 +154,7 @@ type Leader struct {
 	tracker      *failover.Tracker
 	frozen       string
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
-	riskAccepted map[int64]bool          // epochs for which a user has accepted a second instance
+	riskAccepted map[int64]bool          // epochs of the bindings for which a user has accepted the risk of a second instance
 	avoid        map[spec.ObjectName]avoided
 	checks       map[string]*nodeCheck
 	standby      map[string][]spec.StandbyImage // by node
@@ -184,7 +190,7 @@ func (l *Leader) Frozen() string {
 	return l.frozen
 }
 
-// Delivered records when a binding was sent to its agent, which ends the deliver phase of a move.
+// Delivered records the time at which a binding was sent to its agent. This ends the "deliver" phase of a move.
 func (l *Leader) Delivered(_ string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -221,7 +227,8 @@ type writeResult struct {
 	err      error
 }
 
-// commitAll writes independent transactions concurrently, so that the store can sync them to disk together. Results are in input order.
+// commitAll writes independent transactions concurrently, so that the store can sync them to disk together. The results are in
+// the same order as the transactions.
 func (t *termState) commitAll(txns []store.Txn) []writeResult {
 	all := make([]writeResult, len(txns))
 	var g errgroup.Group
@@ -236,7 +243,8 @@ func (t *termState) commitAll(txns []store.Txn) []writeResult {
 	return all
 }
 
-// writeFailed reports whether err is non-nil, and if so marks the pass for a retry. Conflicts are expected and are not logged.
+// writeFailed reports whether err is non-nil. If so, it records that the current pass of the loop must be retried. It logs the
+// error, except for conflicts, which are expected.
 func (t *termState) writeFailed(err error, what string) bool {
 	if err == nil {
 		return false

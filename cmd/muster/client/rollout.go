@@ -38,7 +38,7 @@ func rolloutCommand(o *options) *cobra.Command {
 		o.objectFlags(cmd, completeObjects(o))
 		return cmd
 	}
-	// simple returns a subcommand that applies one change to a Deployment.
+	// simple returns a subcommand that modifies a Deployment with the function change.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
 		return verb(use, short, func(ctx context.Context, c *client, name string) error {
 			changed, err := changeDeployment(ctx, o, c, name, change)
@@ -124,7 +124,7 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 	return fmt.Sprintf("deployment %q successfully rolled out", name), true, nil
 }
 
-// rolloutStatus prints the status of a rollout. With watch, it prints each change until the rollout finishes.
+// rolloutStatus prints the status of a rollout. If watch is true, it prints each change until the rollout finishes.
 func rolloutStatus(ctx context.Context, o *options, c *client, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
 	printed := ""
@@ -169,7 +169,6 @@ func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*mu
 	return r.GetRevisions(), nil
 }
 
-// findRevision returns the revision with the given number.
 func findRevision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {
 	i := slices.IndexFunc(all, func(r *musterv1.DeploymentRevision) bool { return r.GetRevision() == number })
 	if i < 0 {

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// site modifies the Deployment "site" that aCluster creates.
+// site applies the function change to the Deployment named "site", which the helper aCluster creates.
 func (f *fake) site(change func(*musterv1.Deployment)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -262,7 +262,7 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 		t.Errorf("before the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.locked(func() {
-		f.deleteAfter = -1 // the pod never leaves
+		f.deleteAfter = -1 // the fake coordinator never removes the pod from the node
 		f.evict = func(p *musterv1.Pod) error {
 			over := proto.CloneOf(p)
 			over.Status.Phase = musterv1.PodPhase_POD_PHASE_SUCCEEDED

@@ -53,7 +53,7 @@ func scaleCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// deploymentNames parses arguments that must all name Deployments.
+// deploymentNames returns the names of the Deployments in args. It fails if an argument refers to anything else.
 func deploymentNames(verb string, args []string) ([]string, error) {
 	objects, err := parseObjects(args)
 	if err != nil {

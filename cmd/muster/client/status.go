@@ -46,7 +46,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	}
 	pods := s.GetPodStates()
 	if len(pods) == 0 {
-		pods = s.GetPods() // older coordinators report only phases
+		pods = s.GetPods() // older coordinators count pods only by phase
 	}
 	rows := [][2]string{
 		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},
@@ -64,7 +64,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	return printFields(out, 10, rows)
 }
 
-// counts formats the non-zero counts, such as "2 Lost, 3 Ready".
+// counts returns a text such as "2 Lost, 3 Ready". It omits entries whose count is zero.
 func counts(by map[string]int32) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(by)) {

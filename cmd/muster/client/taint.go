@@ -45,7 +45,7 @@ NoExecute also moves running pods away, after their tolerationSeconds if set.`,
 	return cmd
 }
 
-// taintChange adds or removes one taint. A removal without an effect matches all taints with the key.
+// taintChange is a request to add or remove one taint. If a removal has an empty Effect, it removes all taints with the given key.
 type taintChange struct {
 	spec.Taint
 	remove bool
@@ -127,7 +127,8 @@ func setTaints(ctx context.Context, o *options, c *client, name string, changes 
 	return nil
 }
 
-// changeTaints returns a changed copy of taints and the verb to print. After an error, the copy must not be used.
+// changeTaints applies the changes to a copy of taints. It returns the copy and a word for the output, such as "tainted". After
+// an error, the copy must not be used.
 func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (out []spec.Taint, done string, err error) {
 	out = slices.Clone(taints)
 	added, removed := false, false

@@ -27,7 +27,7 @@ func (t *topFlags) sortFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.sortBy, "sort-by", "", "sort by highest cpu or memory usage (default: by name)")
 }
 
-// sortUsages applies --sort-by: highest usage first, unknown usage last.
+// sortUsages sorts a list by the resource that --sort-by selects. The highest usage comes first, and unknown usage comes last.
 func sortUsages[T any](t *topFlags, all []T, usage func(T) *musterv1.Usage) {
 	figure := microCPU
 	switch t.sortBy {
@@ -54,10 +54,11 @@ func known(v int64, ok bool) int64 {
 	return v
 }
 
-// topFunc prints the output of a top subcommand for the named object, or for all objects if name is empty.
+// topFunc prints the output of a "muster top" subcommand for the named object, or for all objects if name is empty.
 type topFunc func(ctx context.Context, o *options, c *client, t *topFlags, name string) error
 
-// run returns a cobra RunE function that validates the flags and the optional NAME, and calls show. isPod allows pod/NAME.
+// run returns a cobra RunE function that validates the flags and the optional NAME argument, and then calls show. If isPod is
+// true, the argument may also have the form pod/NAME.
 func (t *topFlags) run(o *options, isPod bool, show topFunc) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) (err error) {
 		name := cmp.Or(args...)
@@ -78,7 +79,7 @@ func (t *topFlags) run(o *options, isPod bool, show topFunc) func(*cobra.Command
 	}
 }
 
-// namespacedRow returns the cells of a table row. With -A, it adds namespace as the first cell.
+// namespacedRow returns the cells of a table row. If the -A flag is set, it adds the namespace as the first cell.
 func (o *options) namespacedRow(namespace string, cells ...string) []string {
 	if o.allNamespaces {
 		return append([]string{namespace}, cells...)
@@ -86,7 +87,7 @@ func (o *options) namespacedRow(namespace string, cells ...string) []string {
 	return cells
 }
 
-// topNamespace returns the selected namespace, or "" with -A.
+// topNamespace returns the selected namespace, or "" if the -A flag selects all namespaces.
 func (o *options) topNamespace() string {
 	if o.allNamespaces {
 		return ""
@@ -311,7 +312,7 @@ func mebibytes(u *musterv1.Usage) string {
 	return fmt.Sprintf("%dMi", memoryBytes(u)>>20)
 }
 
-// percent formats v as a percentage of whole. The result is unknown if v is negative or whole is 0.
+// percent formats the ratio v/whole as a percentage. It returns "<unknown>" if v < 0 or whole <= 0.
 func percent(v, whole int64) string {
 	if v < 0 || whole <= 0 {
 		return unknown

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 )
 
-// This file has the types that "muster get" lists although they are not declared kinds.
+// This file defines members, probes and failovers. "muster get" can list these types, although package kind does not declare them.
 
 var memberKind = &objectType{
 	title: "Member", singular: "member", plural: "members",

@@ -64,9 +64,10 @@ type condition func(object any) (bool, error)
 // waitSpec is the parsed form of --for.
 type waitSpec struct {
 	forWhat string
-	// once is true with --timeout=0, which checks without waiting.
+	// once is true if --timeout is 0. The command then checks the condition once and does not wait.
 	once bool
-	// gone is set by --for=delete, and created by --for=create. For any other --for, met evaluates the condition.
+	// gone is true for --for=delete, and created is true for --for=create. For any other value of the flag, the function met
+	// evaluates the condition.
 	gone, created bool
 	met           condition
 }
@@ -187,20 +188,21 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 	})
 }
 
-// waitGroup tracks the awaited objects of one kind with a single watch.
+// waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
 type waitGroup struct {
 	kind  *objectType
 	query query
 	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
-	// pending maps the objects that do not meet the condition yet to their last UID. failed has the objects that can no longer
-	// meet it. seen has the objects that the watch has reported.
+	// pending contains the objects that do not meet the condition yet, each with its last known UID. The map failed contains the
+	// objects that can no longer meet the condition. The map seen contains the objects that the watch has reported.
 	pending map[objectRef]string
 	failed  map[objectRef]error
 	seen    map[objectRef]bool
 }
 
-// waitGroups resolves the arguments into one group per kind. order lists the objects in argument order.
+// waitGroups finds the objects that the arguments refer to, and returns one group per kind. The second result lists the objects
+// in the order of the arguments.
 func (o *options) waitGroups(
 	ctx context.Context, c *client, w *waitSpec, objects []objectName,
 ) (groups []*waitGroup, order []objectRef, err error) {
@@ -255,7 +257,8 @@ func (o *options) waitGroups(
 	return groups, order, nil
 }
 
-// run watches until no object is pending. It also returns nil after a timeout, and the problems method then lists the pending objects.
+// run watches the group's objects until none of them is pending. A timeout is not an error here, because the caller reports the
+// objects that are still pending.
 func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
 	if g.over() {
 		return nil
@@ -289,7 +292,7 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 		return nil
 	}
 	switch {
-	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // deleted, or already recreated
+	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // a different UID means that the object was recreated
 		g.done(t, "deleted", out)
 		return nil
 	case deleted && !w.created:
@@ -312,7 +315,8 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	return nil
 }
 
-// synced is called after the initial list. It resolves the pending objects that do not exist.
+// synced is called after the watch has sent its initial list. It handles the pending objects that were not in the list and
+// therefore do not exist.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return
@@ -335,7 +339,7 @@ func (g *waitGroup) done(t objectRef, word string, out *orderedOutput) {
 	out.set(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
 }
 
-// problems returns a sorted error message for each object that has not met the condition.
+// problems returns an error message for each object that has not met the condition. The messages are sorted.
 func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string) {
 	for _, err := range g.failed {
 		lines = append(lines, err.Error())
@@ -361,13 +365,13 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 	return lines
 }
 
-// orderedOutput prints one line per object in argument order, as soon as all earlier objects have finished. It is safe for
-// concurrent use.
+// orderedOutput prints one line per object, in the order of the arguments. It delays a line until the results of all earlier
+// objects are known. It is safe for concurrent use.
 type orderedOutput struct {
 	o     *options
 	mu    sync.Mutex
 	order []objectRef
-	// lines has the output of each finished object, which may be empty.
+	// lines contains the output line of each object whose result is known. The line may be empty.
 	lines map[objectRef]string
 }
 
@@ -391,7 +395,7 @@ func (l *orderedOutput) set(t objectRef, line string) {
 	}
 }
 
-// flush prints the lines that are still waiting for an unfinished object.
+// flush prints the lines that were delayed because an earlier object had no result.
 func (l *orderedOutput) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

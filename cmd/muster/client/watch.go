@@ -81,7 +81,7 @@ func (w *watcher) handle(ch change) error {
 	return w.printer.one(ch.item)
 }
 
-// printInitial prints the initial list in one piece, which determines the column widths of a table.
+// printInitial prints the initial list of objects. A table is printed as a whole, so that all its rows determine the column widths.
 func (w *watcher) printInitial() error {
 	if len(w.first) == 0 || w.flags.watchOnly {
 		return nil
@@ -109,9 +109,11 @@ const (
 	minBackoff, maxBackoff = 100 * time.Millisecond, 5 * time.Second
 )
 
-// follow watches objects and calls handle for each change, until handle returns true or an error, ctx is canceled, or
-// reconnectTimeout expires. A broken watch resumes at its last revision. If that revision is compacted, the watch restarts with a
-// full list, so handle may get an unchanged object again.
+// follow watches objects and calls the function handle for each change. It stops when that function returns true or an error,
+// when ctx is canceled, or when the coordinator has been unreachable for reconnectTimeout.
+//
+// If the watch breaks, it resumes at its last revision. If that revision has been compacted, the watch lists all objects again.
+// An unchanged object may therefore be reported twice.
 func follow(ctx context.Context, c *client, k *objectType, q query, handle func(change) (done bool, err error)) error {
 	revision, synced := int64(0), false
 	lastContact := time.Now()
@@ -122,17 +124,17 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 			return false, nil
 		}
 		delete(known, id)
-		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may have only the name
+		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may contain only the object's name
 	}
 	for pause := minBackoff; ; {
-		missing := maps.Clone(known) // objects that a restarted watch has not listed again
+		missing := maps.Clone(known) // known objects that the new watch has not reported yet
 		open, err := followOnce(ctx, c, k, q, revision, func(ch change) (bool, error) {
 			lastContact, pause = time.Now(), minBackoff
 			revision = max(revision, ch.revision)
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 				if synced {
-					if k == probeKind { // a restarted coordinator learns about probes gradually
+					if k == probeKind { // a missing probe may still exist, because a restarted coordinator learns about probes gradually
 						clear(missing)
 					}
 					for _, id := range slices.Sorted(maps.Keys(missing)) {
@@ -157,10 +159,11 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if isCode(err, codes.DeadlineExceeded) { // the server saw the deadline first
+		if isCode(err, codes.DeadlineExceeded) { // the deadline expired on the server before it expired here
 			return context.DeadlineExceeded
 		}
-		// A watch that stayed open this long was working, even if it was idle. A rejected watch fails immediately.
+		// A rejected watch fails immediately. If the watch stayed open for longer than maxBackoff, it was therefore working, even
+		// if it received no changes.
 		if open > maxBackoff {
 			lastContact, pause = time.Now(), minBackoff
 		}
@@ -177,7 +180,8 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 	}
 }
 
-// followOnce runs one watch call and returns how long it was open. The error is nil if handle returned true.
+// followOnce runs a single watch, without retries, and returns how long it was open. The error is nil if the callback ended the
+// watch by returning true.
 func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64,
 	handle func(change) (bool, error)) (open time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)

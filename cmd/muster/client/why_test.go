@@ -15,7 +15,7 @@ import (
 // diagnosedAt is the current time in these tests.
 var diagnosedAt = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
-// before returns the time d before diagnosedAt.
+// before returns diagnosedAt minus d.
 func before(d time.Duration) time.Time { return diagnosedAt.Add(-d) }
 
 func storyPod() *spec.Pod {
@@ -57,7 +57,7 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 		StartedAt: before(started), FinishedAt: before(finished)}}
 }
 
-// diagnosisInput returns the input for a ready pod on node-1 whose agent has responded with e.
+// diagnosisInput returns the input for the diagnosis of a ready pod on node-1. e is the container history that the agent has reported.
 func diagnosisInput(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
 	return &diagnosis.Input{Now: diagnosedAt, Pod: storyPod(), Node: "node-1",

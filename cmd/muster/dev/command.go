@@ -17,7 +17,7 @@ import (
 // leaseTTL is shorter than a coordinator's default, so that a demonstration of a failover takes less time.
 const leaseTTL = "5s"
 
-// defaultDir returns the default of --data-dir, or "" if the environment names no home or state directory.
+// defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor HOME is usable.
 func defaultDir(env cli.Env) string {
 	if state := env.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
 		return filepath.Join(state, "muster", "dev")

@@ -1,8 +1,10 @@
 // Package dev implements "muster dev", which runs a coordinator and several agents as child processes on one machine.
 //
-// [Cluster] starts and stops them and never restarts one. [Kill] simulates a power failure of a node, and [Cleanup] removes the
-// remains of a killed cluster. [Machines] is a variant for the failover load test. The flags are in command.go. processes.go
-// finds the processes of a node in /proc.
+// [Cluster] starts and stops these servers. It never restarts a server. [Kill] simulates a power failure of a node, and [Cleanup]
+// removes the processes and files that a killed cluster has left behind. [Machines] is a variant of Cluster for the failover load
+// test.
+//
+// The flags are declared in command.go. The code in processes.go searches /proc for the processes of a node.
 package dev
 
 import (
@@ -50,14 +52,14 @@ type Config struct {
 	Dir string
 	// Nodes is the number of agents, 1 to MaxNodes.
 	Nodes int
-	// AgentFlags are added to the arguments of every agent, CoordinatorFlags to those of the coordinator.
+	// AgentFlags are extra arguments for every agent. CoordinatorFlags are extra arguments for the coordinator.
 	AgentFlags, CoordinatorFlags []string
-	// FreePorts picks free ports even if the default ports are available.
+	// FreePorts makes the coordinator listen on arbitrary free ports, even if its default ports are available.
 	FreePorts bool
-	// Host is the command for hosts.New, with which [Machines] runs each server on a simulated host. If it is empty, all servers
-	// use loopback.
+	// Host is the command that starts a simulated host (see hosts.New). If it is set, [Machines] runs each server on a separate
+	// simulated host. Otherwise, all servers use loopback.
 	Host []string
-	// ContextFile, if set, is a client config in which the cluster becomes the current context.
+	// ContextFile is the path of a client config. If it is set, the cluster is added to that file as the current context.
 	ContextFile string
 	// Files are manifests to apply once the cluster is ready.
 	Files []string
@@ -76,7 +78,7 @@ type Cluster struct {
 	// exited receives each child when it exits.
 	exited   chan *child
 	children []*child
-	// waiters tracks the goroutines that send on exited.
+	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
 	// hosts has one simulated host per server. It is nil if the servers use loopback.
 	hosts *hosts.Net
@@ -86,7 +88,7 @@ type Cluster struct {
 type child struct {
 	name string
 	cmd  *exec.Cmd
-	// err is the result of cmd.Wait. It is valid once done is closed.
+	// err is the result of cmd.Wait. It is valid after the done channel is closed.
 	err  error
 	done chan struct{}
 }
@@ -133,7 +135,8 @@ func (d *Cluster) Run(ctx context.Context) error {
 	return errors.Join(runErr, d.stop(force))
 }
 
-// signals returns two contexts. The first OS signal cancels ctx, and a second signal cancels force.
+// signals returns two contexts. The first OS signal cancels ctx, which starts a graceful shutdown. A second signal cancels the
+// force context, which skips the grace periods.
 func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
 	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
@@ -289,7 +292,7 @@ func ignore(err, which error) error {
 	return err
 }
 
-// portInUse reports whether the loopback port is in use for TCP or, if udp is set, for UDP.
+// portInUse reports whether the TCP port is in use on loopback. If udp is true, it also checks the UDP port.
 func portInUse(port string, udp bool) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
 	if err != nil {
@@ -327,11 +330,12 @@ func (d *Cluster) startAgent(name, join, token string) error {
 func (d *Cluster) start(name string, env []string, args ...string) (*child, error) {
 	cmd := exec.Command(d.cfg.Program, args...)
 	cmd.Env = append(os.Environ(), env...)
-	// The children get a separate process group, so that Ctrl-C does not reach them and stop can terminate them in order.
+	// Each child gets a separate process group, so that Ctrl-C does not reach it. This lets Cluster.stop terminate the children
+	// in the right order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	log := d.stderr.named(name, len(d.children), d.cfg.Color)
 	cmd.Stdout, cmd.Stderr = log, log
-	// Processes that outlive an agent may keep its stderr open.
+	// Limit the wait for output after an agent exits, because its child processes may keep its stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
 	if err := d.launch(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
@@ -347,7 +351,7 @@ func (d *Cluster) start(name string, env []string, args ...string) (*child, erro
 	return p, nil
 }
 
-// launch starts cmd locally, or on the server's simulated host, which it boots if necessary.
+// launch starts cmd. If the cluster uses simulated hosts, cmd runs on the host of the named server. That host is booted if necessary.
 func (d *Cluster) launch(name string, cmd *exec.Cmd) error {
 	if d.hosts == nil {
 		return cmd.Start()
@@ -441,7 +445,8 @@ func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient
 	return nil
 }
 
-// waitForNode waits until the agent's node is Ready and connected. The verdict alone could be from an earlier run.
+// waitForNode waits until the agent's node is Ready and connected. Ready alone is not enough, because that verdict may have been
+// stored before the cluster was restarted.
 func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient, agent *child) error {
 	return d.poll(ctx, agent, func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -468,15 +473,15 @@ func (d *Cluster) checkRunning(p *child) error {
 	}
 }
 
-// Grace periods of the shutdown steps. Their sum must stay below the 10 s within which "muster dev" stops.
+// These are the grace periods of the shutdown steps. Their sum must stay below 10 s, because "muster dev" must stop within that time.
 const (
 	agentStopTime       = 4 * time.Second
 	podStopTime         = 2 * time.Second
 	coordinatorStopTime = 2 * time.Second
 )
 
-// stop terminates the agents first, so that they do not restart containers, then the pods, then the coordinator. Finally it kills
-// all remaining processes. Canceling force skips the grace periods.
+// stop terminates the agents, then the pods, and then the coordinator. The agents come first, so that they do not restart
+// containers. Finally, it kills all remaining processes. If the context is canceled, the grace periods are skipped.
 func (d *Cluster) stop(force context.Context) error {
 	agents := d.children
 	if len(d.children) > 0 {
@@ -518,7 +523,7 @@ func (d *Cluster) stopPods(force context.Context) {
 	for {
 		found, err := d.processes()
 		if err != nil {
-			return // the following kill gets the same error and reports it
+			return // the caller lists the processes again and reports the error
 		}
 		supervisors := map[int]bool{}
 		for _, p := range found {
@@ -532,7 +537,7 @@ func (d *Cluster) stopPods(force context.Context) {
 			left++
 			if !signaled[p.pid] {
 				signaled[p.pid] = true
-				_ = p.signal(syscall.SIGTERM) // on failure, stop kills the process
+				_ = p.signal(syscall.SIGTERM) // if this fails, Cluster.stop kills the process later
 			}
 		}
 		if left == 0 || !wake.Sleep(ctx, 20*time.Millisecond) {
@@ -615,8 +620,9 @@ func Kill(ctx context.Context, dir, node string) (int, error) {
 	return 0, fmt.Errorf("no node %q in %s: want one of %s", node, dir, strings.Join(nodes, ", "))
 }
 
-// Cleanup removes the remains of a killed cluster: its processes, its directory and, if contextFile is set, its context. It fails
-// if "muster dev" still runs in dir. It keeps files that muster did not create.
+// Cleanup removes the processes and the directory that a killed cluster has left behind. If contextFile is set, it also removes
+// the cluster's context from that file. It keeps files that muster did not create. It fails if "muster dev" is still running in
+// dir.
 func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err error) {
 	if _, err := os.Stat(dir); err != nil {
 		return 0, ignore(err, fs.ErrNotExist)
@@ -656,7 +662,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	return processes, nil
 }
 
-// removeContext removes the "dev" context from the user's client config if it belongs to the cluster in dir.
+// removeContext removes the "dev" context from the user's client config, but only if that context refers to the cluster in dir.
 func removeContext(dir, contextFile string) error {
 	own, err := clientconfig.Load(filepath.Join(dir, "client.yaml"))
 	if err != nil || contextFile == "" {

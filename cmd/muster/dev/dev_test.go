@@ -103,7 +103,7 @@ func runFake(how string, args []string) error {
 		<-stop
 		// The file proves that the container received SIGTERM before SIGKILL.
 		return os.WriteFile(os.Getenv("MUSTER_POD_DIR")+"-ended", nil, 0o644)
-	default: // a guard, or a bystander
+	default: // act as a guard or as an unrelated process
 		signal.Ignore(syscall.SIGTERM)
 		select {}
 	}
@@ -453,7 +453,7 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 	c.start()
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
-	// Cleanup cannot lock the directory while the cluster runs, so call its kill step directly.
+	// Cleanup would fail here, because the running cluster has locked the directory. Call the function kill directly instead.
 	n, err := kill(t.Context(), func() ([]process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)
@@ -500,7 +500,7 @@ func TestRoleIsDerivedFromCommandLine(t *testing.T) {
 	}
 }
 
-// A PID file can name an unrelated process if its writer runs in another PID namespace or the PID was reused.
+// A PID file can refer to an unrelated process. This happens if the file was written in another PID namespace, or if the PID was reused.
 func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
 	dir := t.TempDir()
 	lock, err := datadir.Lock(dir, datadir.Dev, "")

@@ -19,14 +19,14 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-// Machines is a cluster whose nodes the failover load test can kill, pause, disconnect and restore. The servers run on loopback
-// or on simulated hosts. Machines is not safe for concurrent use.
+// Machines is the cluster of the failover load test. The test can kill, pause, disconnect and restore its nodes. The servers run
+// on loopback or on simulated hosts. Machines is not safe for concurrent use.
 type Machines struct {
 	d       *Cluster
 	join    string
 	conn    *grpc.ClientConn
 	drained sync.WaitGroup
-	// agents maps node names to their agents. Kill removes the entry.
+	// agents maps node names to their agents. The Kill method removes the entry of the killed node.
 	agents map[string]startedAgent
 }
 
@@ -36,10 +36,12 @@ type startedAgent struct {
 	at time.Time
 }
 
-// maxConcurrentStarts limits how many agents start at the same time, so that they do not starve the running ones of CPU.
+// maxConcurrentStarts returns how many agents may start at the same time. The limit leaves enough CPU for the agents that are
+// already running.
 func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 
-// NewMachines validates cfg, of which it uses only Program, Dir, Nodes and Host. The servers write their logs to log.
+// NewMachines validates cfg and returns a cluster that is not started yet. It uses only the fields Program, Dir, Nodes and Host.
+// The servers write their logs to the given writer.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	d, err := New(Config{
 		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, AgentFlags: []string{"--images", "ignore"}, FreePorts: true, Host: cfg.Host,
@@ -53,7 +55,7 @@ func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 // Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
 // after an error. Stop closes the connection.
 func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
-	m.drained.Go(func() { // exits are expected, so discard them until Stop
+	m.drained.Go(func() { // servers are expected to exit in this test, so discard the notifications
 		for range m.d.exited {
 		}
 	})
@@ -97,7 +99,8 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	return m.conn, m.d.waitForNodes(ctx, nodes)
 }
 
-// dialer returns options to dial from inside the coordinator's simulated host, to which this process has no route.
+// dialer returns gRPC options that open the connection from inside the coordinator's simulated host. This process has no route to
+// that host.
 func (m *Machines) dialer() []grpc.DialOption {
 	if m.d.hosts == nil {
 		return nil
@@ -119,7 +122,7 @@ func (m *Machines) start(node, token string) error {
 	return nil
 }
 
-// nodeProcesses returns the processes of a node in kill order.
+// nodeProcesses returns the processes of a node, in the order in which they should be killed.
 func (m *Machines) nodeProcesses(node string) ([]process, error) {
 	dir := m.d.dir(node)
 	return findProcesses(singleDir(dir), dir)
@@ -181,7 +184,7 @@ type processID struct {
 	start string
 }
 
-// Wake undoes Hang.
+// Wake resumes the processes of a node that Hang has paused.
 func (m *Machines) Wake(node string) error {
 	found, err := m.nodeProcesses(node)
 	if err != nil {
@@ -204,7 +207,7 @@ func (m *Machines) Cut(_ context.Context, node string, onFault func()) error {
 	return m.d.hosts.Cut(node)
 }
 
-// Heal undoes Cut.
+// Heal reconnects a node that Cut has disconnected.
 func (m *Machines) Heal(node string) error { return m.d.hosts.Heal(node) }
 
 // Boot starts the agent of a killed node with its old data directory.
@@ -213,8 +216,8 @@ func (m *Machines) Boot(node string) error { return m.start(node, "") }
 // restartAfter is the minimum time between two starts of an agent.
 const restartAfter = 500 * time.Millisecond
 
-// RestartExited restarts agents that exited without being killed, as a service manager would. An agent can exit after Boot
-// because another process temporarily uses its old port.
+// RestartExited restarts agents that exited by themselves, as a service manager would. For example, an agent can exit right after
+// Boot if another process is temporarily using the agent's old port.
 func (m *Machines) RestartExited() error {
 	for node, a := range m.agents {
 		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {

@@ -12,7 +12,7 @@ const maxLine = 64 << 10
 
 // prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
 type prefixWriter struct {
-	mu     *sync.Mutex // guards out; shared by all its writers
+	mu     *sync.Mutex // shared by all writers that use the same output
 	out    io.Writer
 	prefix string
 
@@ -23,7 +23,7 @@ type prefixWriter struct {
 // colors are ANSI colors that are readable on dark and light backgrounds.
 var colors = []int{36, 33, 32, 35, 34, 31}
 
-// named returns a writer to the same output with name as its prefix. n selects the color.
+// named returns a new writer that shares p's output and prefixes each line with the given name. The number n selects the color.
 func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
 	prefix := fmt.Sprintf("%-11s | ", name)
 	if color {

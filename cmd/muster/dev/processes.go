@@ -26,8 +26,8 @@ type process struct {
 	argv  []string
 }
 
-// role classifies the processes of a node. They are killed in the order of their roles, so that no process can react to the death
-// of one that it monitors.
+// role is the function of a process on a node. Processes are killed in the order of their roles. A process therefore dies before
+// the processes that it monitors, and cannot react to their death.
 type role int
 
 const (
@@ -82,7 +82,7 @@ func readProcess(pid int) (process, bool) {
 // dirSet selects servers by their data directories.
 type dirSet struct {
 	contains func(dataDir string) bool
-	// roots are the path prefixes of all files in those directories.
+	// roots are path prefixes. Every file in a selected data directory is below one of them.
 	roots []string
 }
 
@@ -92,13 +92,14 @@ func singleDir(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
 }
 
-// subdirsOf selects the servers with a data directory directly below dir, even if it has been deleted.
+// subdirsOf selects the servers whose data directory is directly below dir. This works even if the data directory has been deleted.
 func subdirsOf(dir string) dirSet {
 	dirs := pathSpellings(dir)
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone if the command line refers to no server in c.
+// role classifies the process by its command line. It returns roleNone if the command line does not mention a data directory in
+// the set c.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -125,8 +126,8 @@ func (p process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod reports whether the process has the environment of a pod of a server in c. On nodes without namespaces, this finds
-// container processes that have detached from their supervisor.
+// inPod reports whether the process belongs to a pod of one of the servers in c, according to its environment variables. This is
+// needed on nodes without namespaces, where container processes can detach from their supervisor.
 func (p process) inPod(c dirSet) bool {
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
 	if err != nil {
@@ -143,21 +144,21 @@ func (p process) inPod(c dirSet) bool {
 	return false
 }
 
-// hasLockOpen reports whether the process has the lock file of dir open. The PID file alone is not reliable, because its writer
-// may run in another PID namespace.
+// hasLockOpen reports whether the lock file in dir is among the open files of the process. The PID file alone is not reliable,
+// because it may have been written in another PID namespace.
 func (p process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
 	}
-	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid)) // the pattern is valid
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid)) // Glob fails only for an invalid pattern
 	return slices.ContainsFunc(files, func(f string) bool {
 		open, err := os.Stat(f)
 		return err == nil && os.SameFile(lock, open)
 	})
 }
 
-// pathSpellings returns dir as given, as an absolute path, and with symlinks resolved.
+// pathSpellings returns up to three paths for dir: the given path, the absolute path, and the path with symlinks resolved.
 func pathSpellings(dir string) []string {
 	dirs := []string{filepath.Clean(dir)}
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -172,8 +173,10 @@ func pathSpellings(dir string) []string {
 	return slices.Compact(dirs)
 }
 
-// findProcesses returns the servers in c with their guards, supervisors, containers and all descendants, in kill order. A process
-// that has locked one of the directories in holders also counts as a server. The calling process is never included.
+// findProcesses returns the processes of the servers in c, including their guards, supervisors, containers and all descendants.
+// They are sorted in the order in which they should be killed. The calling process is never included.
+//
+// holders is a list of data directories. A process that has locked one of them also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]process, error) {
 	all, err := listProcesses()
 	if err != nil {
@@ -229,7 +232,8 @@ func (p process) signal(s unix.Signal) error {
 
 const killTimeout = 10 * time.Second
 
-// kill repeatedly calls find and sends SIGKILL to the results, until no process is left. It returns the number of killed processes.
+// kill sends SIGKILL to the processes that the function find returns. It repeats this until no process is left, and returns the
+// number of killed processes.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()

@@ -131,8 +131,9 @@ func (o *options) ingestFlags(cmd *cobra.Command, cfg *loadtest.IngestConfig, ma
 	o.outputFlag(cmd)
 }
 
-// selectCoordinator sets the commands of the child processes and, with --config or --context, the running coordinator.
-// Environment variables alone never select one, so that a cluster is not put under load by accident.
+// selectCoordinator sets the commands of the child processes in cfg. If --config or --context is given, it also makes the test
+// use the running coordinator of that cluster. Environment variables alone never have this effect, so that a real cluster is not
+// put under load by accident.
 func (o *options) selectCoordinator(cfg *loadtest.IngestConfig) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.FleetArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}

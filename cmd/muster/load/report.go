@@ -24,8 +24,8 @@ type result[R any] interface {
 	Table() [][]string
 }
 
-// measure runs a test with a progress line, writes the --report file and prints the result. A test that fails or is
-// interrupted may still have a partial result, which is returned together with the error.
+// measure runs a load test and shows its progress. It then writes the --report file and prints the result. If the test fails or
+// is interrupted, measure may return a partial result together with the error.
 func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(context.Context, func(P)) (PR, error),
 	progress func(P) string, report func(io.Writer, PR) error) (PR, error) {
 	if err := writable(o.report); err != nil {
@@ -70,8 +70,8 @@ func redraw(w io.Writer, text string) {
 	fmt.Fprint(f, "\r\x1b[K"+text)
 }
 
-// writable checks that path, if set, can be written, without changing or leaving a file. It does not open special files,
-// because the reader of a pipe would see EOF.
+// writable checks that a file can be written at path. An empty path is accepted. The check does not modify an existing file or
+// leave a new file behind. It skips special files, because opening and closing a pipe would send EOF to its reader.
 func writable(path string) error {
 	fi, err := os.Stat(path)
 	if path == "" || err == nil && !fi.Mode().IsRegular() && !fi.IsDir() {
@@ -89,8 +89,8 @@ func writable(path string) error {
 	return errors.Join(f.Close(), os.Remove(path))
 }
 
-// replace replaces a file atomically, so that a full disk does not destroy the previous report. It writes in place to
-// special files and to files that cannot be renamed over, such as mount points.
+// replace overwrites a file atomically, so that a full disk does not destroy the previous report. Some files cannot be replaced
+// by a rename, such as special files and mount points. These are written in place.
 func replace(path string, data []byte) error {
 	perm := fs.FileMode(0o644)
 	if fi, err := os.Lstat(path); err == nil {

@@ -43,7 +43,7 @@ func (s *ImageFlags) Check() error {
 	return cli.Usagef("--images %s: want run, ignore or refuse", s.mode)
 }
 
-// Args returns the flags that are set, as arguments for "muster agent".
+// Args converts the non-empty flags to command-line arguments for "muster agent".
 func (s *ImageFlags) Args() (args []string) {
 	for _, f := range [][2]string{
 		{"--images", s.mode}, {"--registry-config", s.registryConfig}, {"--registry-auth", s.registryAuth},
@@ -197,7 +197,8 @@ Pods keep running when the agent stops. The agent adopts them when it restarts w
 	return cmd
 }
 
-// SupervisorCommand returns the hidden command that replaces the supervisor binary in builds that do not embed that binary.
+// SupervisorCommand returns a hidden command that acts as the supervisor. It is used by builds that do not embed the separate
+// supervisor binary.
 func SupervisorCommand() *cobra.Command {
 	self := []string{"muster", "pod-supervisor"}
 	return &cobra.Command{

@@ -129,7 +129,7 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 	return cmd
 }
 
-// ServiceCIDRFlag declares --service-cidr, which "muster dev" also has.
+// ServiceCIDRFlag declares the --service-cidr flag. Both "muster coordinator" and "muster dev" have this flag.
 func ServiceCIDRFlag(f *pflag.FlagSet, to *string) {
 	f.StringVar(to, "service-cidr", "", "IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later "+
 		"(default: "+servicenet.Default+"; on loopback a /19 in 127.128.0.0/9)")

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// serverFlags are the settings that both servers have.
+// serverFlags are the settings that the agent and the coordinator share.
 type serverFlags struct {
 	dataDir, gossipListen, httpListen, advertise, metricsAuth string
 	log                                                       telemetry.LogConfig
@@ -29,7 +29,7 @@ func (s *serverFlags) add(f *pflag.FlagSet, http string) {
 	s.log.AddFlags(f)
 }
 
-// check validates the flags that both servers have.
+// check validates the flags that the agent and the coordinator share.
 func (s *serverFlags) check() error {
 	switch {
 	case s.dataDir == "":
@@ -40,8 +40,9 @@ func (s *serverFlags) check() error {
 	return cli.Usage(telemetry.CheckExport())
 }
 
-// setRun makes cmd resolve its settings from flags, environment and config file, validate the common ones, and call run.
-// With --print-config, cmd prints the settings instead. All flags of cmd must be declared first.
+// setRun sets cmd.RunE. The command reads its settings from the flags, the environment and the config file. It then validates the
+// shared settings and calls the function run. With --print-config, it only prints the settings. All flags of cmd must be declared
+// before setRun is called.
 func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.Context, *slog.Logger) error) {
 	settings := config.Add(cmd.Name(), cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// steadyGCPercent is the GOGC value of a running agent or coordinator. They produce little garbage, so half of Go's default saves
-// memory at almost no CPU cost.
+// steadyGCPercent is the GOGC value of a running agent or coordinator. It is half of Go's default, which saves memory. The CPU
+// cost is very small, because the servers produce little garbage.
 const steadyGCPercent = 50
 
 // ReduceGCPercent lowers the memory use of the process at a small CPU cost. It does nothing if GOGC is set.
@@ -43,13 +43,14 @@ type Heap struct {
 	Env cli.Env
 
 	mu sync.Mutex
-	// addr and size are the address range for which huge pages were requested. addr is not a pointer, because the garbage
-	// collector must be able to reuse the range.
+	// addr and size describe the address range for which huge pages were requested. addr is an integer, because a pointer would
+	// keep the garbage collector from reusing the range.
 	addr, size uintptr
 }
 
-// BeginStartup prepares the heap for loading a store of the given size in bytes. It requests huge pages, which neither Go nor most
-// kernels do by default. With 4 KiB pages, page faults take a third of the time to load a large store.
+// BeginStartup prepares the heap for loading a store of the given size in bytes. It requests huge pages, because Go and most
+// kernels do not use them by default. With normal 4 KiB pages, a third of the loading time of a large store is spent on page
+// faults.
 func (h *Heap) BeginStartup(store int64) {
 	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(startupGCPercent)
@@ -63,8 +64,8 @@ func (h *Heap) BeginStartup(store int64) {
 	if err != nil || unix.Munmap(probe) != nil {
 		return
 	}
-	// Grow the heap's address space without touching its pages. The heap keeps the range after the next collection. A
-	// strings.Builder is used because make may zero the memory.
+	// Grow the heap's address space without touching its pages. The address range stays part of the heap after the next garbage
+	// collection. The built-in make function might zero the memory, so use a strings.Builder instead.
 	var reserve strings.Builder
 	reserve.Grow(size)
 	reserve.WriteByte(0)

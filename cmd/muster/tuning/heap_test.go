@@ -54,7 +54,7 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)
 	}
-	for range 40 { // dirty the heap, so that an ordinary allocation would have to zero pages
+	for range 40 { // fill the heap with garbage, so that an ordinary allocation would have to zero its pages
 		_ = strings.Repeat("x", 10<<20)
 	}
 	runtime.GC()

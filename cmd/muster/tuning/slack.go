@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// agentSlack is the timer slack of the agent's threads. No agent timer needs more than millisecond precision. With the
-	// default of 50 µs, the 20 µs sleeps of Go's sysmon thread take a quarter of the agent's CPU time.
+	// agentSlack is the timer slack of the agent's threads, which is how long the kernel may delay a timer. Millisecond precision
+	// is enough for all timers of the agent. Go's sysmon thread sleeps for only 20 µs at a time. With the default slack of 50 µs,
+	// its wakeups take a quarter of the agent's CPU time.
 	agentSlack = time.Millisecond
-	// envSlack passes the original timer slack, in nanoseconds, to the re-executed agent. Pods run with that value.
+	// envSlack is the environment variable that passes the original timer slack, in nanoseconds, to the re-executed agent. Pods
+	// run with that original value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value. Existing threads would keep their
-// old slack, so the first call re-executes the program, and the call in the new program returns. If re-executing is impossible or
-// unnecessary, RaiseTimerSlack changes nothing and returns 0.
+// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value.
+//
+// A new value does not affect other threads that already exist. RaiseTimerSlack therefore re-executes the program, and returns
+// only when the new program calls it again. If re-executing is impossible or unnecessary, it changes nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
