@@ -132,9 +132,9 @@ type GetStatusResponse struct {
 	Leader string `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The newest store revision that this coordinator has seen.
 	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Node counts by verdict.
+	// The number of nodes with each verdict.
 	Nodes map[string]int32 `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Pod counts by phase.
+	// The number of pods in each phase.
 	Pods map[string]int32 `protobuf:"bytes,6,rep,name=pods,proto3" json:"pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Whether failover is frozen.
 	Frozen bool `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`
@@ -142,17 +142,18 @@ type GetStatusResponse struct {
 	FrozenReason string `protobuf:"bytes,8,opt,name=frozen_reason,json=frozenReason,proto3" json:"frozen_reason,omitempty"`
 	// Whether the store accepts writes.
 	Writable bool `protobuf:"varint,9,opt,name=writable,proto3" json:"writable,omitempty"`
-	// How long an acknowledged renewal lasts.
+	// How long a lease stays valid after an acknowledged renewal.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,10,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
-	// The listen addresses by name: listen, http, gossip.
+	// The addresses on which the coordinator listens. The keys are "listen", "http" and "gossip".
 	Addresses map[string]string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Warnings to show to the user.
 	Warnings []string `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// Probe counts by verdict: success, failure and unknown.
+	// The number of probes with each verdict: success, failure and unknown.
 	Probes map[string]int32 `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The number of probe results that this coordinator has received since it started.
 	ProbeResults int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
-	// Pod counts by state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating, Succeeded and Failed.
+	// The number of pods in each state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating,
+	// Succeeded and Failed.
 	PodStates     map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -293,7 +294,7 @@ func (x *GetStatusResponse) GetPodStates() map[string]int32 {
 	return nil
 }
 
-// Member is one process in the gossip.
+// Member is an agent or coordinator that takes part in the gossip protocol.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The member's name. An agent uses the name of its node.
@@ -571,10 +572,11 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 // ResumeRequest selects what to resume. An empty request resumes failover for the whole cluster.
 type ResumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If set to "deployment/NAME", the deferred restarts of that Deployment proceed, one at a time. Fails with NotFound
-	// (NOT_FOUND), or with FailedPrecondition (NOT_HELD) if no restarts are deferred.
+	// If set to "deployment/NAME", the deferred restarts of that Deployment proceed, one at a time. The call fails with
+	// NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_HELD) if no restarts
+	// are deferred.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	// The target's namespace; required with a target.
+	// The namespace of the Deployment. It is required if the field target is set.
 	Namespace     string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -38,12 +38,12 @@ const (
 type ClusterServiceClient interface {
 	// Returns a summary of the cluster's state, as printed by "muster status".
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
-	// Lists the members of the gossip as this coordinator sees them.
+	// Lists the members of the gossip network, as this coordinator sees them.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(ctx context.Context, in *ListFailoversRequest, opts ...grpc.CallOption) (*ListFailoversResponse, error)
-	// Resumes frozen failover or a Deployment's deferred restarts. Fails with FailedPrecondition (NOT_FROZEN) if failover
-	// is not frozen.
+	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
+	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(ctx context.Context, in *ResumeRequest, opts ...grpc.CallOption) (*ResumeResponse, error)
 	// Creates a token. Its secret cannot be retrieved later.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
@@ -174,12 +174,12 @@ type ClusterService_SaveSnapshotClient = grpc.ServerStreamingClient[SaveSnapshot
 type ClusterServiceServer interface {
 	// Returns a summary of the cluster's state, as printed by "muster status".
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
-	// Lists the members of the gossip as this coordinator sees them.
+	// Lists the members of the gossip network, as this coordinator sees them.
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(context.Context, *ListFailoversRequest) (*ListFailoversResponse, error)
-	// Resumes frozen failover or a Deployment's deferred restarts. Fails with FailedPrecondition (NOT_FROZEN) if failover
-	// is not frozen.
+	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
+	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(context.Context, *ResumeRequest) (*ResumeResponse, error)
 	// Creates a token. Its secret cannot be retrieved later.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)

@@ -255,11 +255,12 @@ type DeploymentStrategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The strategy, by default TYPE_ROLLING_UPDATE.
 	Type DeploymentStrategy_Type `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.DeploymentStrategy_Type" json:"type,omitempty"`
-	// How many extra pods a rolling update may create. A percentage is rounded up. The default is 25%. It is invalid with
-	// TYPE_RECREATE.
+	// How many extra pods a rolling update may create. A percentage is rounded up. The default is 25%. This field must
+	// not be set with TYPE_RECREATE.
 	MaxSurge *IntOrPercent `protobuf:"bytes,2,opt,name=max_surge,json=maxSurge,proto3" json:"max_surge,omitempty"`
 	// How many of the desired pods may be unavailable during a rolling update. A percentage (at most 100) is rounded
-	// down. The default is 25%. If both this and max_surge resolve to 0, it becomes 1. It is invalid with TYPE_RECREATE.
+	// down. The default is 25%. If this field and max_surge both result in 0 pods, one pod may be unavailable. This field
+	// must not be set with TYPE_RECREATE.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,3,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -734,7 +735,7 @@ func (x *DeploymentFilter) GetName() string {
 // GetDeploymentRequest is the request of GetDeployment.
 type GetDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -901,9 +902,9 @@ type ListDeploymentsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The deployments, sorted by namespace and name.
 	Deployments []*Deployment `protobuf:"bytes,1,rep,name=deployments,proto3" json:"deployments,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list, from which a watch can start.
+	// The store revision at which the list was read. A watch can start from this revision.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -965,7 +966,7 @@ type WatchDeploymentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Deployments.
 	Filter *DeploymentFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1020,9 +1021,9 @@ type WatchDeploymentsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Deployment *Deployment `protobuf:"bytes,2,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// The revision after which a new watch can resume.
+	// To continue after this change, pass this revision to a new watch.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1194,8 +1195,8 @@ type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// If true, the Deployment is created if it does not exist, and an existing Deployment keeps its replica count if
-	// replicas is unset.
+	// If true, the Deployment is created if it does not exist. This flag also makes an existing Deployment keep its
+	// replica count when the request does not set spec.replicas.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -1321,7 +1322,7 @@ func (x *UpdateDeploymentResponse) GetWarnings() []string {
 // DeleteDeploymentRequest is the request of DeleteDeployment.
 type DeleteDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1431,7 +1432,7 @@ func (x *DeleteDeploymentResponse) GetDeployment() *Deployment {
 // ListDeploymentRevisionsRequest is the request of ListDeploymentRevisions.
 type ListDeploymentRevisionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

@@ -222,8 +222,8 @@ type PodDisruptionBudgetStatus struct {
 	DesiredHealthy int32 `protobuf:"varint,2,opt,name=desired_healthy,json=desiredHealthy,proto3" json:"desired_healthy,omitempty"`
 	// The number of healthy pods that may be evicted now.
 	DisruptionsAllowed int32 `protobuf:"varint,3,opt,name=disruptions_allowed,json=disruptionsAllowed,proto3" json:"disruptions_allowed,omitempty"`
-	// The replicas of the selected workloads plus the selected bare pods. If min_available is an absolute number,
-	// this is the number of existing pods instead.
+	// The desired replica counts of the selected workloads, plus the number of selected pods that have no owner. If
+	// min_available is an absolute number, this is the number of existing pods instead.
 	ExpectedPods  int32 `protobuf:"varint,4,opt,name=expected_pods,json=expectedPods,proto3" json:"expected_pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -287,7 +287,8 @@ func (x *PodDisruptionBudgetStatus) GetExpectedPods() int32 {
 	return 0
 }
 
-// BudgetState is rewritten by every eviction under a budget, so that concurrent evictions conflict in the store.
+// BudgetState is a stored record that belongs to one budget. Every eviction of one of the budget's pods rewrites the
+// record, so two concurrent evictions conflict in the store.
 type BudgetState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The budget's UID.

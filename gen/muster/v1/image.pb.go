@@ -306,8 +306,8 @@ func (x *PullImageResponse) GetImage() *Image {
 	return nil
 }
 
-// ImportImagesRequest is a part of a tar archive from "docker save" or in the OCI layout, which may be compressed with gzip or zstd.
-// The archive ends with the stream.
+// ImportImagesRequest contains a chunk of a tar archive. The archive must come from "docker save" or use the OCI
+// layout. It may be compressed with gzip or zstd. The end of the stream marks the end of the archive.
 type ImportImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name. It is required in the first message and ignored in the others.

@@ -29,18 +29,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ImageService manages the images stored on one node, through its agent. All calls fail with NotFound NOT_FOUND for an unknown node,
-// Unavailable NODE_UNREACHABLE for a node without a session, and FailedPrecondition UNSUPPORTED for a node that runs no images. Errors of
-// a registry, an archive or the disk are FailedPrecondition IMAGE_FAILED.
+// ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
+//   - NotFound (NOT_FOUND): the node is unknown.
+//   - Unavailable (NODE_UNREACHABLE): the node has no session.
+//   - FailedPrecondition (UNSUPPORTED): the node does not run images.
+//   - FailedPrecondition (IMAGE_FAILED): a registry, an archive or the disk caused an error.
 type ImageServiceClient interface {
-	// Lists a node's images. Needs the role viewer.
+	// Lists a node's images. Needs the viewer role.
 	ListImages(ctx context.Context, in *ListImagesRequest, opts ...grpc.CallOption) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the role editor.
+	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the editor role.
 	PullImage(ctx context.Context, in *PullImageRequest, opts ...grpc.CallOption) (*PullImageResponse, error)
-	// Stores the images of an archive. Needs the role admin, since it can replace the image of any pod.
+	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ImportImagesRequest, ImportImagesResponse], error)
 	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
-	// FailedPrecondition (IMAGE_IN_USE). Needs the role admin.
+	// FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(ctx context.Context, in *RemoveImageRequest, opts ...grpc.CallOption) (*RemoveImageResponse, error)
 }
 
@@ -99,18 +101,20 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, in *RemoveImageReq
 // All implementations must embed UnimplementedImageServiceServer
 // for forward compatibility.
 //
-// ImageService manages the images stored on one node, through its agent. All calls fail with NotFound NOT_FOUND for an unknown node,
-// Unavailable NODE_UNREACHABLE for a node without a session, and FailedPrecondition UNSUPPORTED for a node that runs no images. Errors of
-// a registry, an archive or the disk are FailedPrecondition IMAGE_FAILED.
+// ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
+//   - NotFound (NOT_FOUND): the node is unknown.
+//   - Unavailable (NODE_UNREACHABLE): the node has no session.
+//   - FailedPrecondition (UNSUPPORTED): the node does not run images.
+//   - FailedPrecondition (IMAGE_FAILED): a registry, an archive or the disk caused an error.
 type ImageServiceServer interface {
-	// Lists a node's images. Needs the role viewer.
+	// Lists a node's images. Needs the viewer role.
 	ListImages(context.Context, *ListImagesRequest) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the role editor.
+	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the editor role.
 	PullImage(context.Context, *PullImageRequest) (*PullImageResponse, error)
-	// Stores the images of an archive. Needs the role admin, since it can replace the image of any pod.
+	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(grpc.ClientStreamingServer[ImportImagesRequest, ImportImagesResponse]) error
 	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
-	// FailedPrecondition (IMAGE_IN_USE). Needs the role admin.
+	// FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(context.Context, *RemoveImageRequest) (*RemoveImageResponse, error)
 	mustEmbedUnimplementedImageServiceServer()
 }

@@ -23,8 +23,9 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ChangeType is the type of a watch event. A client that resumes from the revision of an event misses no changes, but
-// may receive duplicates. Events before SYNCED have revision 0, which restarts the watch from the beginning.
+// ChangeType is the type of a watch event. A client can resume a watch from the revision of an event. It then receives
+// all later changes, possibly with duplicates. Events before SYNCED have revision 0, so resuming from them restarts the
+// watch from the beginning.
 type ChangeType int32
 
 const (
@@ -95,7 +96,7 @@ const (
 	WriteResult_WRITE_RESULT_CREATED WriteResult = 1
 	// The object was changed.
 	WriteResult_WRITE_RESULT_CONFIGURED WriteResult = 2
-	// After defaulting, the object equaled the stored one, so nothing was written.
+	// Nothing was written, because the object was equal to the stored object after defaults were applied.
 	WriteResult_WRITE_RESULT_UNCHANGED WriteResult = 3
 )
 
@@ -148,9 +149,9 @@ type LabelExpression_Operator int32
 const (
 	// Invalid. The server rejects this value.
 	LabelExpression_OPERATOR_UNSPECIFIED LabelExpression_Operator = 0
-	// The label's value is listed in values.
+	// The label's value is one of the given values.
 	LabelExpression_OPERATOR_IN LabelExpression_Operator = 1
-	// The label is absent, or its value is not listed in values.
+	// The label is absent, or its value is not one of the given values.
 	LabelExpression_OPERATOR_NOT_IN LabelExpression_Operator = 2
 	// The label exists.
 	LabelExpression_OPERATOR_EXISTS LabelExpression_Operator = 3
@@ -206,13 +207,14 @@ func (LabelExpression_Operator) EnumDescriptor() ([]byte, []int) {
 // ObjectMeta is the metadata common to all objects.
 type ObjectMeta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A DNS-1123 label, at most 63 characters; "default" when empty. Empty for nodes.
+	// The object's namespace, a DNS-1123 label of at most 63 characters. An empty value means "default". Nodes have no namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// A DNS-1123 subdomain, at most 253 characters, unique in its namespace and kind.
+	// The object's name, a DNS-1123 subdomain of at most 253 characters. It is unique among the objects of the same kind
+	// in a namespace.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// A random UUID that the coordinator assigns at creation. In a write, it must be empty or match the stored UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// As in Kubernetes: keys of at most 63 characters with an optional prefix, values of at most 63 characters.
+	// Labels, as in Kubernetes. A key has at most 63 characters, plus an optional prefix. A value has at most 63 characters.
 	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Kubernetes annotations, limited to 256 KiB in total.
 	Annotations map[string]string `protobuf:"bytes,5,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -226,8 +228,8 @@ type ObjectMeta struct {
 	Owner *OwnerReference `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`
 	// Starts at 1 and increases with every change to the spec.
 	Generation int64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The highest store revision among the records that make up the object. An update with a non-zero revision fails if
-	// the object has changed since that revision.
+	// The store revision of the object's last change. If the object is stored as several records, this is their highest
+	// revision. An update with a non-zero revision fails if the object has changed since that revision.
 	Revision      int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -548,7 +550,7 @@ type LabelExpression struct {
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The comparison to perform.
 	Operator LabelExpression_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.LabelExpression_Operator" json:"operator,omitempty"`
-	// The values to compare with. IN and NOT_IN need at least one, and the other operators allow none.
+	// The values to compare with. IN and NOT_IN need at least one value. For the other operators, the list must be empty.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

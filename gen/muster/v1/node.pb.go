@@ -84,17 +84,18 @@ func (NodeVerdict) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
-// LeaseState is the progress of sealing a node's lease. The grantor is the coordinator in NodeLease.owner.
+// LeaseState shows whether a node's lease can still be renewed or has been sealed (closed). The coordinator that grants
+// the lease is named in NodeLease.owner.
 type LeaseState int32
 
 const (
 	// This value is never stored.
 	LeaseState_LEASE_STATE_UNSPECIFIED LeaseState = 0
-	// The grantor acknowledges renewals.
+	// The coordinator that grants the lease acknowledges renewals.
 	LeaseState_LEASE_STATE_OPEN LeaseState = 1
-	// The leader has requested that the grantor stop acknowledging renewals.
+	// The leader has asked the coordinator that grants the lease to stop acknowledging renewals.
 	LeaseState_LEASE_STATE_SEALING LeaseState = 2
-	// The grantor will not acknowledge any further renewal of this session.
+	// The coordinator that granted the lease will not acknowledge any more renewals from this session.
 	LeaseState_LEASE_STATE_SEALED LeaseState = 3
 )
 
@@ -160,7 +161,7 @@ type Node struct {
 	Pods int32 `protobuf:"varint,7,opt,name=pods,proto3" json:"pods,omitempty"`
 	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated. Ignored in writes.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
-	// Up to 64 taints, which repel pods that do not tolerate them.
+	// Up to 64 taints. A taint keeps pods off the node unless they tolerate it.
 	Taints        []*Taint `protobuf:"bytes,20,rep,name=taints,proto3" json:"taints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -266,9 +267,9 @@ type NodeFacts struct {
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	// HOST:PORT of the guard.
 	GuardAddress string `protobuf:"bytes,2,opt,name=guard_address,json=guardAddress,proto3" json:"guard_address,omitempty"`
-	// HOST:PORT of the gossip.
+	// The address for the gossip protocol, as HOST:PORT.
 	GossipAddress string `protobuf:"bytes,3,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
-	// HOST:PORT of the agent's metrics and health.
+	// The address at which the agent serves metrics and health checks, as HOST:PORT.
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	// Labels given with --labels.
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -298,7 +299,8 @@ type NodeFacts struct {
 	Kernel string `protobuf:"bytes,17,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	// "host-gw" if the node is part of the cluster's flat pod network. Otherwise "none" or empty.
 	Network string `protobuf:"bytes,18,opt,name=network,proto3" json:"network,omitempty"`
-	// Whether pods may use user or group 0, host namespaces, capabilities other than NET_BIND_SERVICE, and any host path.
+	// Whether the node allows privileged pods. Such pods may run as user or group 0, use host namespaces, have
+	// capabilities other than NET_BIND_SERVICE, and mount any host path.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
 	// Up to 256 directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
@@ -306,13 +308,13 @@ type NodeFacts struct {
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
 	// Why the node can't run images, and how to fix that. It is empty if images work or --images disables them.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
-	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names, and prefers images that
-	// pods need.
+	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If there are more, the
+	// images that pods need have priority.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
-	// Full references of images whose pull recently failed on a full disk. At most 16.
+	// The full references of up to 16 images that recently could not be pulled because the disk was full.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
-	// "ready" if virtual addresses and node ports work on the node, and otherwise the reason why they do not. Older
-	// agents leave it empty.
+	// The value is "ready" if the virtual addresses and node ports of Services work on the node. Otherwise it explains
+	// why they do not work. Older agents leave it empty.
 	ServiceProxy  string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -589,9 +591,9 @@ type NodeStatus struct {
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
 	// If true, the node's pods are shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
-	// The node's state in the gossip: "alive", "dead" or "left". It is empty if unknown.
+	// The node's state according to the gossip protocol: "alive", "dead" or "left". It is empty if unknown.
 	Member string `protobuf:"bytes,5,opt,name=member,proto3" json:"member,omitempty"`
-	// Whether the node is one of those whose loss froze failover.
+	// Whether this node is among the lost nodes that caused failover to be frozen.
 	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -830,9 +832,9 @@ type ListNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The nodes, sorted by name.
 	Nodes []*Node `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list, from which a watch can start.
+	// The store revision at which the list was read. A watch can start from this revision.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -896,7 +898,7 @@ type WatchNodesRequest struct {
 	LabelSelector string `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// If set, the node's name must match.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -958,9 +960,9 @@ type WatchNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Node *Node `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The revision after which a new watch can resume.
+	// To continue after this change, pass this revision to a new watch.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1123,8 +1125,8 @@ type DeleteNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, the node is deleted even if it has a session, which is then closed. If it still has pods, only the
-	// certificate is revoked and the call fails with FailedPrecondition (NODE_IN_USE). Repeat the call after the pods
+	// If true, the node is deleted even if it has a session, and the session is closed. If the node still has pods, the
+	// call only revokes the certificate, and fails with FailedPrecondition (NODE_IN_USE). Repeat the call after the pods
 	// have moved.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1217,7 +1219,8 @@ type NodeLease struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the lease is open, sealing or sealed.
 	State LeaseState `protobuf:"varint,1,opt,name=state,proto3,enum=muster.v1.LeaseState" json:"state,omitempty"`
-	// The grantor, which is the coordinator process that acknowledges renewals. It changes when the coordinator restarts.
+	// The ID of the coordinator process that grants the lease and acknowledges renewals. The ID changes when the
+	// coordinator restarts.
 	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The agent's session number.
 	Session int64 `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
@@ -1225,19 +1228,20 @@ type NodeLease struct {
 	Instance string `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The boot ID of the agent's machine.
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
-	// How long an acknowledged renewal lasts: 3s to 10min.
+	// How long the lease stays valid after an acknowledged renewal, from 3s to 10min.
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// How long a coordinator may assume that it is still the grantor after reading this record. It is 0 with a single
-	// active coordinator.
+	// After a coordinator reads this record, it may assume for this long that it is still the owner of the lease. The
+	// value is 0 if there is only one active coordinator.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
-	// How long the leader must wait for the lease to expire, counted from when it sees the lease sealed.
+	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	// Whether the node is quarantined. New sessions are then rejected until the lease has expired and its pods have had
-	// time to move.
+	// Whether the node is quarantined. If true, new sessions are rejected until the lease has expired and the node's pods
+	// have had time to move.
 	Barred bool `protobuf:"varint,9,opt,name=barred,proto3" json:"barred,omitempty"`
 	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the agent's data directory and machine across reboots. A copy of either has a different value. It is empty if unknown.
+	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
+	// machine is copied. It is empty if unknown.
 	Machine       string `protobuf:"bytes,11,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

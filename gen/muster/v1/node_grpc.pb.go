@@ -36,9 +36,9 @@ type NodeServiceClient interface {
 	GetNode(ctx context.Context, in *GetNodeRequest, opts ...grpc.CallOption) (*GetNodeResponse, error)
 	// Lists nodes, sorted by name.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
-	// Sends every matching node, then SYNCED, and then each change, like WatchPods.
+	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
 	WatchNodes(ctx context.Context, in *WatchNodesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchNodesResponse], error)
-	// Replaces a node's labels, annotations, unschedulable and taints.
+	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error)
@@ -121,9 +121,9 @@ type NodeServiceServer interface {
 	GetNode(context.Context, *GetNodeRequest) (*GetNodeResponse, error)
 	// Lists nodes, sorted by name.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
-	// Sends every matching node, then SYNCED, and then each change, like WatchPods.
+	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
 	WatchNodes(*WatchNodesRequest, grpc.ServerStreamingServer[WatchNodesResponse]) error
-	// Replaces a node's labels, annotations, unschedulable and taints.
+	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error)

@@ -25,7 +25,7 @@ const (
 type TaintEffect int32
 
 const (
-	// Matches all effects in a toleration. It is invalid in a taint.
+	// In a toleration, this value matches all effects. In a taint, it is invalid.
 	TaintEffect_TAINT_EFFECT_UNSPECIFIED TaintEffect = 0
 	// New pods are kept off the node.
 	TaintEffect_TAINT_EFFECT_NO_SCHEDULE TaintEffect = 1
@@ -78,7 +78,8 @@ func (TaintEffect) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{0}
 }
 
-// NodePolicy defines whether nodes on which a pod cannot run are included when computing skew.
+// NodePolicy defines how a topology spread constraint treats the nodes on which the pod cannot run. These nodes are
+// either included or excluded when the domains are compared.
 type NodePolicy int32
 
 const (
@@ -190,9 +191,9 @@ type NodeRequirement_Operator int32
 const (
 	// Invalid. The server rejects this value.
 	NodeRequirement_OPERATOR_UNSPECIFIED NodeRequirement_Operator = 0
-	// The label's value is listed in values.
+	// The label's value is one of the given values.
 	NodeRequirement_OPERATOR_IN NodeRequirement_Operator = 1
-	// The label is absent, or its value is not listed in values.
+	// The label is absent, or its value is not one of the given values.
 	NodeRequirement_OPERATOR_NOT_IN NodeRequirement_Operator = 2
 	// The label exists.
 	NodeRequirement_OPERATOR_EXISTS NodeRequirement_Operator = 3
@@ -375,7 +376,7 @@ type Toleration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The taint's key. An empty key matches all keys and requires EXISTS.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// How value is compared.
+	// How the toleration's value is compared with the taint's value.
 	Operator Toleration_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.Toleration_Operator" json:"operator,omitempty"`
 	// The taint's value.
 	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
@@ -730,11 +731,12 @@ func (x *PreferredNodeTerm) GetTerm() *NodeTerm {
 // NodeRequirement is one requirement on one label or field of a node.
 type NodeRequirement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The label's key, or the field.
+	// The key of the label, or the name of the field.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The comparison to perform.
 	Operator NodeRequirement_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.NodeRequirement_Operator" json:"operator,omitempty"`
-	// The values to compare with. IN and NOT_IN need 1 to 1,000, GT and LT exactly one, and the other operators allow none.
+	// The values to compare with. IN and NOT_IN need 1 to 1,000 values. GT and LT need exactly one value. For the other
+	// operators, the list must be empty.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -853,7 +855,7 @@ type PodTerm struct {
 	LabelSelector *LabelSelector `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// If true, pods in all namespaces are considered.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
-	// The namespaces to consider, by default that of the pod being placed.
+	// The namespaces in which to look for pods. The default is the namespace of the pod that is being placed.
 	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey   string `protobuf:"bytes,4,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
@@ -919,7 +921,7 @@ func (x *PodTerm) GetTopologyKey() string {
 	return ""
 }
 
-// WeightedPodTerm is a PodTerm that is preferred.
+// WeightedPodTerm is a PodTerm with a weight. It expresses a preference, not a requirement.
 type WeightedPodTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The weight, from 1 to 100.
@@ -977,7 +979,8 @@ func (x *WeightedPodTerm) GetTerm() *PodTerm {
 // TopologySpreadConstraint spreads matching pods evenly across topology domains.
 type TopologySpreadConstraint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many more pods a domain may have than the domain with the fewest. It is at least 1.
+	// The largest allowed difference between the number of pods in a domain and the number in the emptiest domain. It is
+	// at least 1.
 	MaxSkew int32 `protobuf:"varint,1,opt,name=max_skew,json=maxSkew,proto3" json:"max_skew,omitempty"`
 	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey string `protobuf:"bytes,2,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
@@ -985,14 +988,15 @@ type TopologySpreadConstraint struct {
 	WhenUnsatisfiable TopologySpreadConstraint_WhenUnsatisfiable `protobuf:"varint,3,opt,name=when_unsatisfiable,json=whenUnsatisfiable,proto3,enum=muster.v1.TopologySpreadConstraint_WhenUnsatisfiable" json:"when_unsatisfiable,omitempty"`
 	// Selects the pods to count, within the pod's namespace. An unset selector matches no pods.
 	LabelSelector *LabelSelector `protobuf:"bytes,4,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The expected number of domains. If there are fewer, the emptiest domain counts as having no pods. The minimum and
-	// default is 1. It requires DO_NOT_SCHEDULE.
+	// The expected number of domains. If fewer domains exist, max_skew is checked as if there were a domain with no pods.
+	// The minimum and the default are both 1. This field can be set only with DO_NOT_SCHEDULE.
 	MinDomains *int32 `protobuf:"varint,5,opt,name=min_domains,json=minDomains,proto3,oneof" json:"min_domains,omitempty"`
-	// Applies to nodes that do not match the pod's node selector or node affinity. The default is HONOR.
+	// Whether to include nodes that do not match the pod's node selector or node affinity. The default is HONOR, which
+	// excludes them.
 	NodeAffinityPolicy NodePolicy `protobuf:"varint,6,opt,name=node_affinity_policy,json=nodeAffinityPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_affinity_policy,omitempty"`
-	// Applies to nodes with taints that the pod does not tolerate. The default is IGNORE.
+	// Whether to include nodes with taints that the pod does not tolerate. The default is IGNORE, which includes them.
 	NodeTaintsPolicy NodePolicy `protobuf:"varint,7,opt,name=node_taints_policy,json=nodeTaintsPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_taints_policy,omitempty"`
-	// Up to 64 label keys. Only pods that have the same values for them as the pod being placed are counted.
+	// Up to 64 label keys. An existing pod is counted only if it has the same values for these labels as the new pod.
 	MatchLabelKeys []string `protobuf:"bytes,8,rep,name=match_label_keys,json=matchLabelKeys,proto3" json:"match_label_keys,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1087,7 +1091,7 @@ func (x *TopologySpreadConstraint) GetMatchLabelKeys() []string {
 // ExplainPodRequest is the request of ExplainPod.
 type ExplainPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

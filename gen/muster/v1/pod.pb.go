@@ -206,7 +206,7 @@ const (
 	Eviction_EVICTION_UNSPECIFIED Eviction = 0
 	// The pod is deleted, and its workload creates a replacement.
 	Eviction_EVICTION_DELETE Eviction = 1
-	// The bare pod is stopped and bound to another node. It keeps its name and UID.
+	// The pod does not belong to a workload, so it is stopped and bound to another node. It keeps its name and UID.
 	Eviction_EVICTION_MOVE Eviction = 2
 	// No action was needed, because the pod is already leaving its node.
 	Eviction_EVICTION_UNDER_WAY Eviction = 3
@@ -450,8 +450,8 @@ type Pod struct {
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	// The store revision at which the pod was bound to its node, or 0 if it is not bound. Ignored in writes.
 	Epoch int64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The class of the pod's binding, or of its next binding if it has none. Ignored in writes. To set it, use the
-	// annotation muster.dev/failover.
+	// The pod's failover class. If the pod is not bound, this is the class that its next binding will have. Ignored in
+	// writes. To set the class, use the annotation muster.dev/failover.
 	FailoverClass FailoverClass `protobuf:"varint,6,opt,name=failover_class,json=failoverClass,proto3,enum=muster.v1.FailoverClass" json:"failover_class,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -547,8 +547,8 @@ type PodSpec struct {
 	// The host name, a DNS-1123 label. It defaults to the pod's name.
 	Hostname string `protobuf:"bytes,7,opt,name=hostname,proto3" json:"hostname,omitempty"`
 	// Containers that run in order before the regular containers. An init container with restart_policy ALWAYS is a
-	// sidecar, which keeps running and delays the next container only until it has started. A pod has at most 64
-	// containers in total.
+	// sidecar. A sidecar keeps running, and the next container waits only until the sidecar has started. A pod has at
+	// most 64 containers in total.
 	InitContainers []*Container `protobuf:"bytes,8,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
 	// Puts all containers into one PID namespace. Default false.
 	ShareProcessNamespace bool `protobuf:"varint,9,opt,name=share_process_namespace,json=shareProcessNamespace,proto3" json:"share_process_namespace,omitempty"`
@@ -574,11 +574,13 @@ type PodSpec struct {
 	Tolerations []*Toleration `protobuf:"bytes,21,rep,name=tolerations,proto3" json:"tolerations,omitempty"`
 	// Up to 16 constraints that spread matching pods across topology domains.
 	TopologySpreadConstraints []*TopologySpreadConstraint `protobuf:"bytes,22,rep,name=topology_spread_constraints,json=topologySpreadConstraints,proto3" json:"topology_spread_constraints,omitempty"`
-	// Names of Secrets in the pod's namespace with registry credentials; at most 64.
+	// The names of up to 64 Secrets that contain registry credentials. The Secrets must be in the pod's namespace.
 	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
-	// Omits the variables NAME_SERVICE_HOST and NAME_SERVICE_PORT of the namespace's Services. Default false.
+	// If true, containers don't get the environment variables NAME_SERVICE_HOST and NAME_SERVICE_PORT for the Services in
+	// their namespace. The default is false.
 	DisableServiceLinks bool `protobuf:"varint,24,opt,name=disable_service_links,json=disableServiceLinks,proto3" json:"disable_service_links,omitempty"`
-	// The hostname inside the pod, a DNS subdomain of at most 64 characters. It overrides hostname but does not affect DNS records.
+	// The host name inside the pod, a DNS subdomain of at most 64 characters. It overrides the field "hostname" but does
+	// not affect DNS records.
 	HostnameOverride string `protobuf:"bytes,25,opt,name=hostname_override,json=hostnameOverride,proto3" json:"hostname_override,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -980,9 +982,9 @@ type ContainerSecurity struct {
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
 	// Refuses to start as user 0. It defaults to the pod's setting.
 	RunAsNonRoot *bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3,oneof" json:"run_as_non_root,omitempty"`
-	// Capabilities to add, without CAP_, or ALL; at most 64.
+	// Up to 64 capabilities to add. Each entry is either "ALL" or a capability name without the prefix CAP_.
 	AddCapabilities []string `protobuf:"bytes,4,rep,name=add_capabilities,json=addCapabilities,proto3" json:"add_capabilities,omitempty"`
-	// Capabilities to drop, without CAP_, or ALL; at most 64.
+	// Up to 64 capabilities to drop. Each entry is either "ALL" or a capability name without the prefix CAP_.
 	DropCapabilities []string `protobuf:"bytes,5,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
 	// If true, all paths are read-only except volumes, /tmp and the pod's directory.
 	ReadOnlyRootFilesystem bool `protobuf:"varint,6,opt,name=read_only_root_filesystem,json=readOnlyRootFilesystem,proto3" json:"read_only_root_filesystem,omitempty"`
@@ -1087,11 +1089,12 @@ type Container struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An image reference. If it is empty, the command runs directly on the host.
 	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
-	// The program and its first arguments; $(NAME) is expanded from env.
+	// The program and its first arguments. $(NAME) is replaced with the value of that variable in env.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// Arguments appended to command. $(NAME) is expanded from env.
+	// Arguments that are appended to the command. $(NAME) is replaced with the value of that variable in env.
 	Args []string `protobuf:"bytes,4,rep,name=args,proto3" json:"args,omitempty"`
-	// An absolute path. It defaults to the image's working directory, then to "/".
+	// The working directory, as an absolute path. The default is the image's working directory, or "/" if the image does
+	// not set it.
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// At most 1,000 variables.
 	Env []*EnvVar `protobuf:"bytes,6,rep,name=env,proto3" json:"env,omitempty"`
@@ -1126,7 +1129,8 @@ type Container struct {
 	TerminationMessagePath string `protobuf:"bytes,22,opt,name=termination_message_path,json=terminationMessagePath,proto3" json:"termination_message_path,omitempty"`
 	// "File" (default) or "FallbackToLogsOnError".
 	TerminationMessagePolicy string `protobuf:"bytes,23,opt,name=termination_message_policy,json=terminationMessagePolicy,proto3" json:"termination_message_policy,omitempty"`
-	// The pod is evicted when the container's logs and writable layer exceed this; 0 for no limit.
+	// The limit for the total size of the container's logs and writable layer. The pod is evicted if the limit is
+	// exceeded. 0 means no limit.
 	EphemeralStorageLimitBytes int64 `protobuf:"varint,24,opt,name=ephemeral_storage_limit_bytes,json=ephemeralStorageLimitBytes,proto3" json:"ephemeral_storage_limit_bytes,omitempty"`
 	unknownFields              protoimpl.UnknownFields
 	sizeCache                  protoimpl.SizeCache
@@ -1469,7 +1473,8 @@ type ResourceReference struct {
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// "limits.cpu", "limits.memory", "requests.cpu" or "requests.memory".
 	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
-	// The unit of the result, in thousandths of a core or byte. The result is rounded up. The default is 1000.
+	// The number by which the request or limit is divided, in thousandths of a core or byte. The result is rounded up.
+	// The default is 1000, which gives whole cores or bytes.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1529,13 +1534,14 @@ func (x *ResourceReference) GetDivisorMilli() int64 {
 // Lifecycle contains a container's lifecycle hooks and stop signal.
 type Lifecycle struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Runs after an instance starts. Probes and the next container wait until it finishes. If it fails, the instance is
-	// killed. It may run twice if the agent restarts.
+	// A hook that runs after the container starts. Probes and the next container wait until the hook finishes. If the
+	// hook fails, the container is killed. The hook may run twice if the agent restarts.
 	PostStart *Hook `protobuf:"bytes,1,opt,name=post_start,json=postStart,proto3" json:"post_start,omitempty"`
 	// Runs before the stop signal is sent, within the grace period. It does not run if the container exits by itself or
 	// the node's lease expires.
 	PreStop *Hook `protobuf:"bytes,2,opt,name=pre_stop,json=preStop,proto3" json:"pre_stop,omitempty"`
-	// The signal that stops the container, such as "SIGQUIT". It defaults to the image's stop signal, then to "SIGTERM".
+	// The signal that stops the container, such as "SIGQUIT". The default is the image's stop signal, or "SIGTERM" if the
+	// image does not set it.
 	StopSignal    string `protobuf:"bytes,3,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2103,7 +2109,8 @@ func (x *Volume) GetFiles() *FilesVolume {
 // when a source changes.
 type FilesVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "configMap", "secret", "downwardAPI" or "projected". The first three need exactly one source of the same kind.
+	// "configMap", "secret", "downwardAPI" or "projected". Unless the volume is "projected", it must have exactly one
+	// source, and that source must have the same kind.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The files' mode, 0 to 0777; default 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
@@ -2173,7 +2180,8 @@ type FileSource struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, the object or a key listed in items may be missing.
 	Optional bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
-	// Up to 1,000 files. By default, each key becomes a file of the same name. The downward API has no default.
+	// Up to 1,000 files. If the list is empty, each key of the ConfigMap or Secret becomes a file of the same name. For
+	// the downward API, the files must be listed.
 	Items         []*FileItem `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2383,7 +2391,7 @@ type VolumeMount struct {
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// If true, the volume is mounted read-only.
 	ReadOnly bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// The relative path within the volume to mount, by default its root. It must not contain "..".
+	// Mounts only this relative path within the volume. By default, the whole volume is mounted. The path must not contain "..".
 	SubPath       string `protobuf:"bytes,4,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3000,7 +3008,7 @@ func (x *ContainerTerminated) GetId() string {
 // GetPodRequest is the request of GetPod.
 type GetPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -3240,9 +3248,9 @@ type ListPodsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pods, sorted by namespace and name.
 	Pods []*Pod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list, from which a watch can start.
+	// The store revision at which the list was read. A watch can start from this revision.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3304,7 +3312,7 @@ type WatchPodsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the pods.
 	Filter *PodFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3359,9 +3367,9 @@ type WatchPodsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Pod *Pod `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The revision after which a new watch can resume.
+	// To continue after this change, pass this revision to a new watch.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3423,7 +3431,7 @@ type CreatePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// If true, the pod is defaulted, validated and placed, but nothing is stored.
+	// If true, the server applies defaults, validates the pod and chooses a node, but does not store anything.
 	ValidateOnly  bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3476,7 +3484,8 @@ func (x *CreatePodRequest) GetValidateOnly() bool {
 // CreatePodResponse is the response of CreatePod.
 type CreatePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The stored pod. With validate_only, it is the pod that would be stored, with the node that would be chosen now.
+	// The stored pod. If validate_only was set, this is the pod that would have been stored. It then names the node that
+	// would be chosen now.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// Warnings, each starting with a field path. If the pod currently fits on no node, a final warning without a path
 	// explains why.
@@ -3660,7 +3669,7 @@ func (x *UpdatePodResponse) GetWarnings() []string {
 // DeletePodRequest is the request of DeletePod.
 type DeletePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -3668,8 +3677,8 @@ type DeletePodRequest struct {
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	// If set, overrides the pod's termination grace period. It must not be negative.
 	Grace *durationpb.Duration `protobuf:"bytes,4,opt,name=grace,proto3" json:"grace,omitempty"`
-	// If true, the binding of a pod on a lost node is dropped without waiting for the fence. Two instances may then run
-	// at the same time. The request is recorded in the audit log.
+	// If true and the pod is on a lost node, its binding is removed without waiting until the old instance is certainly
+	// dead. Two instances may then run at the same time. The request is recorded in the audit log.
 	AllowSecondCopy bool `protobuf:"varint,5,opt,name=allow_second_copy,json=allowSecondCopy,proto3" json:"allow_second_copy,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3789,11 +3798,11 @@ func (x *DeletePodResponse) GetPod() *Pod {
 // MovePodRequest is the request of MovePod.
 type MovePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, a pod of class stay is moved off a lost node even though its old instance may still be running.
+	// If true, a pod with the failover class "stay" is moved off a lost node, even though its old instance may still be running.
 	AcceptRisk    bool `protobuf:"varint,3,opt,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3899,7 +3908,7 @@ func (x *MovePodResponse) GetPod() *Pod {
 // ReadPodLogsRequest is the request of ReadPodLogs.
 type ReadPodLogsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -3911,7 +3920,7 @@ type ReadPodLogsRequest struct {
 	Follow bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
 	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,6,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// If set, only lines newer than this duration are returned.
+	// If set, only lines that are at most this old are returned.
 	Since *durationpb.Duration `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
 	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,8,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
@@ -4109,7 +4118,7 @@ func (x *TerminalSize) GetRows() uint32 {
 // ExecStart specifies the command to run.
 type ExecStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -4451,15 +4460,16 @@ func (*ExecPodResponse_ExitCode) isExecPodResponse_Output() {}
 // EvictPodRequest is the request of EvictPod.
 type EvictPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object must have this UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// If set, the call fails with Aborted (REVISION_CONFLICT) unless the pod is bound to this node.
+	// If set, the pod must be bound to this node. Otherwise the call fails with Aborted (REVISION_CONFLICT).
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// If set, overrides the grace period of a pod that is deleted. It does not apply to a bare pod, which is moved.
+	// If set, overrides the grace period when the eviction deletes the pod. It does not apply to a pod without a
+	// workload, because such a pod is moved instead.
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
 	// If true, the call only reports the action that it would take.
 	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -4597,7 +4607,7 @@ func (x *EvictPodResponse) GetEviction() Eviction {
 // PortForwardStart specifies the pod and port to connect to.
 type PortForwardStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -4869,7 +4879,7 @@ func (*PortForwardPodResponse_DataClosed) isPortForwardPodResponse_Output() {}
 // GetPodStoryRequest is the request of GetPodStory.
 type GetPodStoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -5111,7 +5121,8 @@ type StoryStep struct {
 	Terminated *ContainerTerminated `protobuf:"bytes,6,opt,name=terminated,proto3" json:"terminated,omitempty"`
 	// The name of the failover phase, such as "fence". It is set if kind is PHASE.
 	Phase string `protobuf:"bytes,7,opt,name=phase,proto3" json:"phase,omitempty"`
-	// The duration of a PHASE, the delay of a BACKOFF, or the grace period of a KILL.
+	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF, it is the restart
+	// delay. For KILL, it is the grace period.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

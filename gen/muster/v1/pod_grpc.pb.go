@@ -43,7 +43,7 @@ type PodServiceClient interface {
 	GetPod(ctx context.Context, in *GetPodRequest, opts ...grpc.CallOption) (*GetPodResponse, error)
 	// Lists pods, sorted by namespace and name.
 	ListPods(ctx context.Context, in *ListPodsRequest, opts ...grpc.CallOption) (*ListPodsResponse, error)
-	// Sends every matching pod, then SYNCED, and then each change. Given a revision, it sends only the later changes.
+	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it sends only the later changes.
 	//
 	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
 	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
@@ -63,8 +63,8 @@ type PodServiceClient interface {
 	MovePod(ctx context.Context, in *MovePodRequest, opts ...grpc.CallOption) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.
 	ReadPodLogs(ctx context.Context, in *ReadPodLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadPodLogsResponse], error)
-	// Runs a command in a running container and streams its input and output. If the call ends first, the command and its
-	// descendants are killed. Needs the role editor.
+	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
+	// the command and its descendants are killed. Needs the editor role.
 	ExecPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecPodRequest, ExecPodResponse], error)
 	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
 	// moved. Fails with FailedPrecondition and one of these reasons:
@@ -75,7 +75,7 @@ type PodServiceClient interface {
 	EvictPod(ctx context.Context, in *EvictPodRequest, opts ...grpc.CallOption) (*EvictPodResponse, error)
 	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
 	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
-	// the role editor.
+	// the editor role.
 	PortForwardPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse], error)
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
 	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).
@@ -244,7 +244,7 @@ type PodServiceServer interface {
 	GetPod(context.Context, *GetPodRequest) (*GetPodResponse, error)
 	// Lists pods, sorted by namespace and name.
 	ListPods(context.Context, *ListPodsRequest) (*ListPodsResponse, error)
-	// Sends every matching pod, then SYNCED, and then each change. Given a revision, it sends only the later changes.
+	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it sends only the later changes.
 	//
 	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
 	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
@@ -264,8 +264,8 @@ type PodServiceServer interface {
 	MovePod(context.Context, *MovePodRequest) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.
 	ReadPodLogs(*ReadPodLogsRequest, grpc.ServerStreamingServer[ReadPodLogsResponse]) error
-	// Runs a command in a running container and streams its input and output. If the call ends first, the command and its
-	// descendants are killed. Needs the role editor.
+	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
+	// the command and its descendants are killed. Needs the editor role.
 	ExecPod(grpc.BidiStreamingServer[ExecPodRequest, ExecPodResponse]) error
 	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
 	// moved. Fails with FailedPrecondition and one of these reasons:
@@ -276,7 +276,7 @@ type PodServiceServer interface {
 	EvictPod(context.Context, *EvictPodRequest) (*EvictPodResponse, error)
 	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
 	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
-	// the role editor.
+	// the editor role.
 	PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
 	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).

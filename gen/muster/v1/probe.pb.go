@@ -94,7 +94,7 @@ const (
 	ProbeOutcome_PROBE_OUTCOME_FAILURE ProbeOutcome = 3
 	// The agent could not run the attempt.
 	ProbeOutcome_PROBE_OUTCOME_ERRORED ProbeOutcome = 4
-	// The agent was too delayed to know whether the container responded in time.
+	// The agent itself was delayed, so it does not know whether the container responded in time.
 	ProbeOutcome_PROBE_OUTCOME_INCONCLUSIVE ProbeOutcome = 5
 )
 
@@ -145,7 +145,8 @@ func (ProbeOutcome) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
 }
 
-// ProbeResult describes both how an attempt is counted and a probe's verdict after thresholds.
+// ProbeResult has two uses. For an attempt, it shows how the attempt counts toward the thresholds. For a probe, it is
+// the verdict after the thresholds are applied.
 type ProbeResult int32
 
 const (
@@ -437,8 +438,8 @@ type HttpGetAction struct {
 	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
 	// Up to 64 request headers, which are sent unchanged.
 	Headers []*HttpHeader `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// "HTTP1" (default), or "HTTP2" for cleartext HTTP/2 with prior knowledge. "HTTP2" requires the scheme "HTTP" and an
-	// empty host.
+	// "HTTP1" (default) or "HTTP2". "HTTP2" uses unencrypted HTTP/2 directly, without an upgrade from HTTP/1. It requires
+	// the scheme "HTTP" and an empty host.
 	Protocol      string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1209,7 +1210,7 @@ type ListProbesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The probes, sorted by namespace, pod, container and kind.
 	Probes []*ProbeState `protobuf:"bytes,1,rep,name=probes,proto3" json:"probes,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1310,7 +1311,7 @@ type WatchProbesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Probe         *ProbeState `protobuf:"bytes,2,opt,name=probe,proto3" json:"probe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1363,7 +1364,7 @@ func (x *WatchProbesResponse) GetProbe() *ProbeState {
 // ListProbeResultsRequest is the request of ListProbeResults.
 type ListProbeResultsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
@@ -1445,7 +1446,7 @@ func (x *ListProbeResultsRequest) GetLimit() int32 {
 // WatchProbeResultsRequest selects probes of a pod. At least one probe must match.
 type WatchProbeResultsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
@@ -1516,7 +1517,7 @@ func (x *WatchProbeResultsRequest) GetKind() ProbeKind {
 }
 
 // WatchProbeResultsResponse contains the attempts since the previous response. The first response is empty. Every
-// attempt that finishes after it is either sent or counted in dropped.
+// attempt that finishes after the first response is either sent or counted in the field "dropped".
 type WatchProbeResultsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 256 attempts, in order of completion.

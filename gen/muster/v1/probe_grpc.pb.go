@@ -33,7 +33,7 @@ const (
 type ProbeServiceClient interface {
 	// Lists the state of every matching probe.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
-	// Sends every matching probe, then SYNCED, and then each change of a verdict. A client that falls behind gets
+	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. A client that falls behind gets
 	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
 	WatchProbes(ctx context.Context, in *WatchProbesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbesResponse], error)
 	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
@@ -118,7 +118,7 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 type ProbeServiceServer interface {
 	// Lists the state of every matching probe.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
-	// Sends every matching probe, then SYNCED, and then each change of a verdict. A client that falls behind gets
+	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. A client that falls behind gets
 	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
 	WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error
 	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the

@@ -288,7 +288,7 @@ func (x *Leadership) GetOwner() string {
 	return ""
 }
 
-// NodeNetwork is the part of the pod network that is allocated to a node. The node keeps it until it is deleted.
+// NodeNetwork is the part of the pod network that is allocated to a node. The allocation lasts until the node is deleted.
 type NodeNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's pod subnet, such as 10.77.3.0/24. It does not overlap with that of any other node.

@@ -94,12 +94,13 @@ type ServiceSpec struct {
 	ExternalName string `protobuf:"bytes,6,opt,name=external_name,json=externalName,proto3" json:"external_name,omitempty"`
 	// "None" (default) or "ClientIP".
 	SessionAffinity string `protobuf:"bytes,7,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
-	// How long an idle client keeps its endpoint under ClientIP: 1 to 86400, default 10800.
+	// How many seconds an idle client keeps its endpoint if session_affinity is "ClientIP". The range is 1 to 86400, and
+	// the default is 10800.
 	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
 	// "Cluster" (default) or "Local". With "Local", the cluster IP forwards only to endpoints on the client's node.
 	InternalTrafficPolicy string `protobuf:"bytes,9,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3" json:"internal_traffic_policy,omitempty"`
-	// "Cluster" (default with node ports) or "Local". With "Local", a node port forwards only to endpoints on its node,
-	// and preserves the client's address.
+	// "Cluster" or "Local". The default is "Cluster" if the Service has node ports. With "Local", a node port forwards
+	// only to endpoints on the same node, and preserves the client's address.
 	ExternalTrafficPolicy string `protobuf:"bytes,10,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3" json:"external_traffic_policy,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
@@ -214,10 +215,10 @@ type ServicePort struct {
 	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// The port number, from 1 to 65535.
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
-	// The port on the pods, by number or name. It defaults to the value of port.
+	// The port on the pods, by number or name. The default is the value of the field "port".
 	TargetPort *PortReference `protobuf:"bytes,4,opt,name=target_port,json=targetPort,proto3" json:"target_port,omitempty"`
-	// The port on every node, from 30000 to 32767, for NodePort and LoadBalancer. If it is 0, the current port is kept or
-	// a new one is allocated.
+	// The port that a NodePort or LoadBalancer Service opens on every node, from 30000 to 32767. If it is 0, the Service
+	// keeps its current node port, or gets a new port if it has none.
 	NodePort      int32 `protobuf:"varint,5,opt,name=node_port,json=nodePort,proto3" json:"node_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -574,7 +575,7 @@ func (x *ServiceFilter) GetName() string {
 // GetServiceRequest is the request of GetService.
 type GetServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -741,9 +742,9 @@ type ListServicesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The services, sorted by namespace and name.
 	Services []*Service `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list, from which a watch can start.
+	// The store revision at which the list was read. A watch can start from this revision.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -805,7 +806,7 @@ type WatchServicesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -860,9 +861,9 @@ type WatchServicesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Service *Service `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// The revision after which a new watch can resume.
+	// To continue after this change, pass this revision to a new watch.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1160,7 +1161,7 @@ func (x *UpdateServiceResponse) GetWarnings() []string {
 // DeleteServiceRequest is the request of DeleteService.
 type DeleteServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1270,7 +1271,7 @@ func (x *DeleteServiceResponse) GetService() *Service {
 // GetEndpointsRequest is the request of GetEndpoints.
 type GetEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1437,9 +1438,9 @@ type ListEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The endpoints, sorted by namespace and name.
 	Endpoints []*Endpoints `protobuf:"bytes,1,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list, from which a watch can start.
+	// The store revision at which the list was read. A watch can start from this revision.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1501,7 +1502,7 @@ type WatchEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1556,9 +1557,9 @@ type WatchEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The changed object. It is unset for SYNCED.
+	// The changed object. It is unset if the type is SYNCED.
 	Endpoints *Endpoints `protobuf:"bytes,2,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// The revision after which a new watch can resume.
+	// To continue after this change, pass this revision to a new watch.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1747,7 +1748,7 @@ func (x *UpdateEndpointsResponse) GetWarnings() []string {
 // DeleteEndpointsRequest is the request of DeleteEndpoints.
 type DeleteEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace, by default "default".
+	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

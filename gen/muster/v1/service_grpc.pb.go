@@ -37,7 +37,7 @@ type ServiceServiceClient interface {
 	GetService(ctx context.Context, in *GetServiceRequest, opts ...grpc.CallOption) (*GetServiceResponse, error)
 	// Lists Services, sorted by namespace and name.
 	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
-	// Sends every matching Service, then SYNCED, and then each change, like WatchPods.
+	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
 	WatchServices(ctx context.Context, in *WatchServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchServicesResponse], error)
 	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateService(ctx context.Context, in *CreateServiceRequest, opts ...grpc.CallOption) (*CreateServiceResponse, error)
@@ -134,7 +134,7 @@ type ServiceServiceServer interface {
 	GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error)
 	// Lists Services, sorted by namespace and name.
 	ListServices(context.Context, *ListServicesRequest) (*ListServicesResponse, error)
-	// Sends every matching Service, then SYNCED, and then each change, like WatchPods.
+	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
 	WatchServices(*WatchServicesRequest, grpc.ServerStreamingServer[WatchServicesResponse]) error
 	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateService(context.Context, *CreateServiceRequest) (*CreateServiceResponse, error)
@@ -342,14 +342,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
-// for a Service without a selector.
+// EndpointsService shows the addresses behind Services. The addresses are computed from the pods that a Service
+// selects. If a Service has no selector, users write the addresses themselves.
 type EndpointsServiceClient interface {
 	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(ctx context.Context, in *GetEndpointsRequest, opts ...grpc.CallOption) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(ctx context.Context, in *ListEndpointsRequest, opts ...grpc.CallOption) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then SYNCED, and then each change. Changes in quick succession may
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick succession may
 	// be merged. A resumed watch receives all endpoints again.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
 	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
@@ -430,14 +430,14 @@ func (c *endpointsServiceClient) DeleteEndpoints(ctx context.Context, in *Delete
 // All implementations must embed UnimplementedEndpointsServiceServer
 // for forward compatibility.
 //
-// EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
-// for a Service without a selector.
+// EndpointsService shows the addresses behind Services. The addresses are computed from the pods that a Service
+// selects. If a Service has no selector, users write the addresses themselves.
 type EndpointsServiceServer interface {
 	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(context.Context, *GetEndpointsRequest) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(context.Context, *ListEndpointsRequest) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then SYNCED, and then each change. Changes in quick succession may
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick succession may
 	// be merged. A resumed watch receives all endpoints again.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
 	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest

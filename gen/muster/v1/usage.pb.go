@@ -144,7 +144,8 @@ type PodUsage struct {
 	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	// The interval over which CPU usage is averaged.
 	Window *durationpb.Duration `protobuf:"bytes,4,opt,name=window,proto3" json:"window,omitempty"`
-	// The total of the running containers. A value is unset if it is unknown for any of them, or if no container is running.
+	// The total usage of the running containers. The CPU or memory value is unset if it is unknown for one of these
+	// containers, or if no container is running.
 	Usage *Usage `protobuf:"bytes,5,opt,name=usage,proto3" json:"usage,omitempty"`
 	// The running containers, in the order of the spec.
 	Containers    []*ContainerUsage `protobuf:"bytes,6,rep,name=containers,proto3" json:"containers,omitempty"`
@@ -347,11 +348,13 @@ type ProbeLateness struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of attempts that started.
 	Begun int64 `protobuf:"varint,1,opt,name=begun,proto3" json:"begun,omitempty"`
-	// The number of attempts delayed by more than both 500 ms and a tenth of their period.
+	// The number of attempts that started late. An attempt is late if its delay exceeds 500 ms and also exceeds a tenth
+	// of the probe's period.
 	Late int64 `protobuf:"varint,2,opt,name=late,proto3" json:"late,omitempty"`
 	// The longest delay.
 	Most *durationpb.Duration `protobuf:"bytes,3,opt,name=most,proto3" json:"most,omitempty"`
-	// Whether the agent cannot keep up. Probes then run less often, but skipped attempts never count as failures.
+	// True if the agent cannot keep up with the probe schedule. Probes then run less often, but skipped attempts never
+	// count as failures.
 	Overloaded    bool `protobuf:"varint,4,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -430,15 +433,15 @@ type ProbeUsage struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// How often the probe runs. It is 0 while the probe is inactive, and unset if unknown.
 	AttemptsPerMinute *float64 `protobuf:"fixed64,6,opt,name=attempts_per_minute,json=attemptsPerMinute,proto3,oneof" json:"attempts_per_minute,omitempty"`
-	// The average CPU time of an attempt, including child processes. Only exec attempts that finish in time are measured.
-	// It is unset if there are no such attempts.
+	// The average CPU time of an attempt, including child processes. It is measured only for exec probes, and only if the
+	// attempt does not time out. The field is unset if no attempt was measured.
 	CpuPerAttempt *durationpb.Duration `protobuf:"bytes,7,opt,name=cpu_per_attempt,json=cpuPerAttempt,proto3" json:"cpu_per_attempt,omitempty"`
 	// The product of attempts_per_minute and cpu_per_attempt. It is unset if either is unset.
 	CpuPerMinute *durationpb.Duration `protobuf:"bytes,8,opt,name=cpu_per_minute,json=cpuPerMinute,proto3" json:"cpu_per_minute,omitempty"`
 	// The container's CPU limit in thousandths of a core, or 0 if it has no limit.
 	LimitMilliCpu int64 `protobuf:"varint,9,opt,name=limit_milli_cpu,json=limitMilliCpu,proto3" json:"limit_milli_cpu,omitempty"`
-	// The fraction of the CPU limit that the probe uses, with 1 meaning 100%. It is unset without a limit or without
-	// cpu_per_minute.
+	// The fraction of the CPU limit that the probe uses, where 1 means 100%. It is unset if the container has no limit or
+	// if cpu_per_minute is unset.
 	LimitShare    *float64 `protobuf:"fixed64,10,opt,name=limit_share,json=limitShare,proto3,oneof" json:"limit_share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -613,7 +616,7 @@ type ListPodUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pods, sorted by namespace and name.
 	Pods []*PodUsage `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -741,7 +744,7 @@ type ListNodeUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The nodes, sorted by name.
 	Nodes []*NodeUsage `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -860,7 +863,7 @@ type ListProbeUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The probes, sorted by namespace, pod, container and kind.
 	Probes []*ProbeUsage `protobuf:"bytes,1,rep,name=probes,proto3" json:"probes,omitempty"`
-	// Requests the next page. It is empty on the last page.
+	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -35,8 +35,8 @@ type JoinRequest struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// A certificate signing request in DER format, at most 8 KiB.
 	Csr []byte `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
-	// The node's previous certificate in DER format, instead of a token. It may have expired. The CSR must be signed with
-	// its key.
+	// The node's previous certificate in DER format, which can be sent instead of a token. The certificate may have
+	// expired. The CSR must be signed with the private key of this certificate.
 	Certificate   []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -460,7 +460,7 @@ func (*ConnectRequest_Holdings) isConnectRequest_Message() {}
 
 func (*ConnectRequest_Facts) isConnectRequest_Message() {}
 
-// Holdings lists the pods that are present on a node after it has received Welcome.
+// Holdings lists the pods that are present on a node. The agent sends it after receiving the Welcome message.
 type Holdings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 5,000 pods, in no particular order.
@@ -513,7 +513,8 @@ type Holding struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Whether the pod may keep running in this epoch. It is running, is not being stopped, and has not passed a fence deadline.
+	// Whether the pod may keep running in this epoch. This is true if the pod is running, is not being stopped, and has
+	// not passed its fence deadline.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// Whether the pod has finished. None of its containers is running or will restart.
 	Final         bool `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
@@ -579,7 +580,7 @@ func (x *Holding) GetFinal() bool {
 	return false
 }
 
-// Hello opens a session. The coordinator also counts it as a received renewal.
+// Hello opens a session. The coordinator also treats this message as a lease renewal.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name, which must match the certificate.
@@ -588,7 +589,7 @@ type Hello struct {
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// The session number, which must exceed all earlier session numbers of this instance.
+	// The session number. It must be higher than all earlier session numbers that were sent with the same instance ID.
 	Session int64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
@@ -600,7 +601,8 @@ type Hello struct {
 	SaysHoldings bool `protobuf:"varint,8,opt,name=says_holdings,json=saysHoldings,proto3" json:"says_holdings,omitempty"`
 	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the agent's data directory and machine across reboots. A copy of either has a different value. It is empty if unknown.
+	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
+	// machine is copied. It is empty if unknown.
 	Machine       string `protobuf:"bytes,10,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -762,22 +764,23 @@ func (x *StatusBatch) GetComplete() bool {
 	return false
 }
 
-// ResultBatch contains up to 20,000 probe attempts in columns. Entries with the same index describe one attempt.
+// ResultBatch contains up to 20,000 probe attempts as parallel lists. The entries at the same index in these lists
+// describe one attempt.
 type ResultBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The reference time for start_us.
 	Base *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
-	// Identifies the probe, as Assignment.first_probe_handle plus the probe's index in the pod.
+	// The number that identifies the probe. It is Assignment.first_probe_handle plus the probe's index in the pod.
 	Handle []uint32 `protobuf:"varint,2,rep,packed,name=handle,proto3" json:"handle,omitempty"`
-	// muster.v1.ProbeOutcome in the low 4 bits, muster.v1.ProbeResult in the next 4.
+	// Two values in one number. The lowest 4 bits are a muster.v1.ProbeOutcome, and the next 4 bits are a muster.v1.ProbeResult.
 	Outcome []uint32 `protobuf:"varint,3,rep,packed,name=outcome,proto3" json:"outcome,omitempty"`
-	// The time from base to the start of the attempt, in microseconds.
+	// The start time of the attempt, in microseconds after ResultBatch.base.
 	StartUs []uint64 `protobuf:"varint,4,rep,packed,name=start_us,json=startUs,proto3" json:"start_us,omitempty"`
 	// Wall time, in microseconds.
 	DurationUs []uint32 `protobuf:"varint,5,rep,packed,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
-	// The CPU time in microseconds plus one, or 0 if not measured.
+	// The CPU time in microseconds. One is added to the value, so that 0 can mean "not measured".
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
-	// The start delay in microseconds plus one, or 0 if not measured.
+	// How late the attempt started, in microseconds. One is added to the value, so that 0 can mean "not measured".
 	LagUs []uint32 `protobuf:"varint,7,rep,packed,name=lag_us,json=lagUs,proto3" json:"lag_us,omitempty"`
 	// The verdicts that have changed. At the start of a session, all verdicts are sent.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -1017,8 +1020,8 @@ func (x *EventBatch) GetEvents() []*v1.Event {
 	return nil
 }
 
-// UsageBatch reports a node's resource usage and replaces the previous batch. It describes up to 64,000 containers in
-// columns, with one index per container.
+// UsageBatch reports a node's resource usage and replaces the previous batch. It describes up to 64,000 containers as
+// parallel lists. The entries at the same index describe one container.
 type UsageBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time since the measurement.
@@ -1031,11 +1034,12 @@ type UsageBatch struct {
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// Identifies a container by the handle that is reserved for its liveness probe, even if it has no such probe.
+	// Identifies a container by the number of its liveness probe (see Assignment.first_probe_handle). Every container has
+	// this number, even if it has no liveness probe.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
-	// The CPU usage in millionths of a core plus one, or 0 if unknown.
+	// The CPU usage in millionths of a core. One is added to the value, so that 0 can mean "unknown".
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
-	// The working set in bytes plus one, or 0 if unknown.
+	// The memory working set in bytes. One is added to the value, so that 0 can mean "unknown".
 	MemoryBytes []uint64 `protobuf:"varint,8,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The delays of probe attempts since the previous batch.
 	Probes        *v1.ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
@@ -1388,8 +1392,8 @@ func (*ConnectResponse_RestartGuards) isConnectResponse_Message() {}
 
 func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 
-// StandbyImages lists all images that a node keeps for pods that may fail over to it. The list is empty at the start of
-// a session.
+// StandbyImages lists all images that a node keeps in case pods from other nodes fail over to it. The list is empty at
+// the start of a session.
 type StandbyImages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The images, limited to 64 distinct names and 1 MiB in total.
@@ -1435,10 +1439,10 @@ func (x *StandbyImages) GetImages() []*StandbyImage {
 	return nil
 }
 
-// StandbyImage is an image of a pod on another node.
+// StandbyImage is an image that a node pulls in advance. A pod on another node uses this image.
 type StandbyImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The full reference.
+	// The full image reference.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The pod's imageID, if its imagePullPolicy is Always. If the node's stored image has a different ID, the node pulls
 	// the image once more.
@@ -1505,9 +1509,9 @@ type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the coordinator process that grants the node's lease.
 	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	// How long an acknowledged renewal lasts.
+	// How long a lease stays valid after an acknowledged renewal.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,2,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
-	// How often to renew.
+	// How often the agent must renew its lease.
 	RenewEvery *durationpb.Duration `protobuf:"bytes,3,opt,name=renew_every,json=renewEvery,proto3" json:"renew_every,omitempty"`
 	// The cluster's ID.
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -1519,7 +1523,7 @@ type Welcome struct {
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// If true, the agent's next message must be Holdings. The coordinator sends no assignments before it.
+	// If true, the agent's next message must be Holdings. The coordinator waits for that message before it sends assignments.
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
 	// If true, the agent may send NodeFacts again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
@@ -1649,8 +1653,9 @@ type Assignments struct {
 	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// Set after a restore. Unlisted pods that are not fenced then keep running until a message without this flag arrives.
-	// The coordinator sends that message when their replacements are ready.
+	// Set after the cluster is restored from a snapshot. If true, the agent does not stop pods that are missing from the
+	// list, except for fenced pods. When the replacements of these pods are ready, the coordinator sends a message
+	// without this flag. The agent then stops them.
 	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1735,23 +1740,25 @@ type Assignment struct {
 	Pod *v1.Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The binding's class.
+	// The pod's failover class, as recorded in its binding.
 	Class v1.FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// If true, the agent must stop the pod and report it as stopped.
 	Stop bool `protobuf:"varint,4,opt,name=stop,proto3" json:"stop,omitempty"`
 	// Why the pod must stop, as in muster.v1.Stop.reason.
 	StopReason string `protobuf:"bytes,5,opt,name=stop_reason,json=stopReason,proto3" json:"stop_reason,omitempty"`
-	// The handle of the pod's first probe. Each container, in the order of the spec, has three consecutive handles for
-	// liveness, readiness and startup, even if it lacks those probes.
+	// The handle of the pod's first probe. A handle is a number that identifies a probe. Each container gets three
+	// consecutive handles, for its liveness, readiness and startup probes, even if it does not have these probes.
+	// Containers are numbered in the order of the spec.
 	FirstProbeHandle uint32 `protobuf:"varint,6,opt,name=first_probe_handle,json=firstProbeHandle,proto3" json:"first_probe_handle,omitempty"`
-	// The restart counts from the pod's previous node, by container name.
+	// The number of times that each container had restarted on the pod's previous node. The key is the container's name.
 	Restarts map[string]int32 `protobuf:"bytes,7,rep,name=restarts,proto3" json:"restarts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Whether the pod has finished in this epoch. The agent must not start it again, even if its local state is gone.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
-	// Whether the pod has restartPolicy Never and may have started in this epoch. An agent without local state for it
-	// reports it as failed.
+	// Whether the pod has restartPolicy Never and may already have started in this epoch. If the agent has no local state
+	// for such a pod, it reports the pod as failed.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
-	// Whether the restart limiter applies to the pod. Liveness restarts then need permission from RestartGuards.
+	// Whether the restart limiter applies to the pod. If true, a restart after a liveness failure needs permission from a
+	// RestartGuards message.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
 	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
 	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
@@ -1866,8 +1873,8 @@ func (x *Assignment) GetFailover() bool {
 	return false
 }
 
-// RestartGuards lists all pods on the node to which the restart limiter applies, up to 5,000. Other pods restart
-// without permission.
+// RestartGuards lists all of the node's pods that the restart limiter controls, up to 5,000. Other pods don't need
+// permission to restart.
 type RestartGuards struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
@@ -1926,8 +1933,8 @@ type RestartGuard struct {
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
-	// The interval at which a disconnected agent releases one deferred restart per Deployment. It is 1s to 24h and
-	// defaults to 10min.
+	// While the agent is disconnected, it allows one deferred restart per Deployment each time this interval passes. The
+	// range is 1s to 24h, and the default is 10min.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2065,7 +2072,7 @@ type RestartWord struct {
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
-	// The time since the latest liveness restart. It is unset if there has been none.
+	// The time since the last restart that a liveness probe caused. It is unset if there has been no such restart.
 	RestartedAgo *durationpb.Duration `protobuf:"bytes,6,opt,name=restarted_ago,json=restartedAgo,proto3" json:"restarted_ago,omitempty"`
 	// Whether the liveness probe has succeeded since the latest restart.
 	Live          bool `protobuf:"varint,7,opt,name=live,proto3" json:"live,omitempty"`
@@ -2152,7 +2159,7 @@ func (x *RestartWord) GetLive() bool {
 	return false
 }
 
-// HeldKey names one binding of one pod.
+// HeldKey identifies a pod's binding by the pod's UID and the epoch.
 type HeldKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
@@ -2981,8 +2988,8 @@ type Ask_Follow struct {
 }
 
 type Ask_Forward struct {
-	// Connects to a port of a pod. The agent responds through Interact, where stdin carries data to the pod and stdout
-	// carries data from the pod.
+	// Connects to a port of a pod. The agent responds by calling Interact. In that stream, stdin carries data to the
+	// pod, and stdout carries data from the pod.
 	Forward *ForwardAsk `protobuf:"bytes,21,opt,name=forward,proto3,oneof"`
 }
 
@@ -2992,7 +2999,8 @@ type Ask_Evidence struct {
 }
 
 type Ask_Image struct {
-	// Operates on the image store. The agent responds through Interact with the resulting images, followed by exit code 0.
+	// Performs an operation on the image store. The agent responds by calling Interact. It sends the resulting images
+	// and then exit code 0.
 	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
 }
 
@@ -3104,22 +3112,22 @@ type isImageAsk_Operation interface {
 }
 
 type ImageAsk_List struct {
-	// List all images. Always true.
+	// Lists all images. Always true.
 	List bool `protobuf:"varint,1,opt,name=list,proto3,oneof"`
 }
 
 type ImageAsk_Pull struct {
-	// Pull this reference.
+	// Pulls the image with this reference.
 	Pull string `protobuf:"bytes,2,opt,name=pull,proto3,oneof"`
 }
 
 type ImageAsk_Import struct {
-	// Import the archive that comes as stdin. Always true.
+	// Imports an image archive, which is sent in the stdin messages of Interact. Always true.
 	Import bool `protobuf:"varint,3,opt,name=import,proto3,oneof"`
 }
 
 type ImageAsk_Remove struct {
-	// Remove this reference or ID.
+	// Removes the image with this reference or ID.
 	Remove string `protobuf:"bytes,4,opt,name=remove,proto3,oneof"`
 }
 
@@ -3572,7 +3580,7 @@ type LogsAsk struct {
 	Follow bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
 	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,5,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// If set, only lines newer than this duration are returned.
+	// If set, only lines that are at most this old are returned.
 	Since *durationpb.Duration `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,7,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
@@ -3799,7 +3807,7 @@ func (x *FollowAsk) GetKind() v1.ProbeKind {
 // AnswerRequest is one message of the agent's response to an Ask. It is limited to 1 MiB.
 type AnswerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the Ask. It is set in the first message.
+	// The ID of the Ask message that is being answered. It is set in the first message of the stream.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The payload. Only the first and the last message may omit it.
 	//
@@ -4102,7 +4110,7 @@ func (x *AnswerError) GetMessage() string {
 // InteractRequest carries output from the agent for an exec, a forwarded connection or an image operation.
 type InteractRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the Ask. It is set in the first message.
+	// The ID of the Ask message that is being answered. It is set in the first message of the stream.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The payload. Only the first message may omit it.
 	//
@@ -4262,8 +4270,9 @@ type InteractRequest_Error struct {
 }
 
 type InteractRequest_Taken struct {
-	// Acknowledges this many additional bytes of stdin. At most 64 KiB may be unacknowledged. The agent can therefore
-	// always read the stream and notice its end, even if the command does not read its input.
+	// The number of stdin bytes that the agent acknowledges with this message. At most 64 KiB may be unacknowledged.
+	// Because of this limit, the agent can keep reading the stream even if the command does not read its input. The
+	// agent therefore always notices when the stream ends.
 	Taken uint32 `protobuf:"varint,6,opt,name=taken,proto3,oneof"`
 }
 
@@ -4448,7 +4457,7 @@ type RenewRequest struct {
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// Whether the agent has received a full sync of its assignments.
 	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
-	// The longest remaining time until the fence deadline of any pod on the node.
+	// The time that remains until the latest fence deadline of the pods on the node.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
 	Results       *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
@@ -4526,7 +4535,7 @@ type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The renewal's number.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// How long the renewal lasts, counted from when the agent sent it.
+	// How long the lease stays valid, counted from the time at which the agent sent the renewal.
 	Ttl           *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -38,15 +38,17 @@ type AgentServiceClient interface {
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// Issues a new certificate to the calling node.
 	RotateCertificate(ctx context.Context, in *RotateCertificateRequest, opts ...grpc.CallOption) (*RotateCertificateResponse, error)
-	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
+	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the token is valid and has
+	// the viewer role.
 	ReviewToken(ctx context.Context, in *ReviewTokenRequest, opts ...grpc.CallOption) (*ReviewTokenResponse, error)
 	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ConnectRequest, ConnectResponse], error)
 	// Renews the lease of an open session, once per second.
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
-	// Streams the agent's response to an Ask.
+	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
-	// Serves an Ask that needs data in both directions: exec, port forwarding or an image operation.
+	// Serves a request from the coordinator (an Ask message) that sends data in both directions. It is used for exec,
+	// port forwarding and image operations.
 	Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error)
 }
 
@@ -150,15 +152,17 @@ type AgentServiceServer interface {
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// Issues a new certificate to the calling node.
 	RotateCertificate(context.Context, *RotateCertificateRequest) (*RotateCertificateResponse, error)
-	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
+	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the token is valid and has
+	// the viewer role.
 	ReviewToken(context.Context, *ReviewTokenRequest) (*ReviewTokenResponse, error)
 	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
 	Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error
 	// Renews the lease of an open session, once per second.
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
-	// Streams the agent's response to an Ask.
+	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
-	// Serves an Ask that needs data in both directions: exec, port forwarding or an image operation.
+	// Serves a request from the coordinator (an Ask message) that sends data in both directions. It is used for exec,
+	// port forwarding and image operations.
 	Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error
 	mustEmbedUnimplementedAgentServiceServer()
 }
