@@ -37,7 +37,7 @@ func (b *fixture) env(uid, name string) map[string]string {
 	b.t.Helper()
 	c, ok := b.fake.Config(uid, name)
 	if !ok {
-		b.t.Fatalf("container %s of %s has not been started: %q", name, uid, b.events)
+		b.t.Fatalf("container %s of %s has not been started: %q", name, uid, b.recordedEvents())
 	}
 	env := map[string]string{}
 	for _, v := range c.Env {
@@ -91,10 +91,10 @@ func TestVariablesComeFromConfigMapsSecretsAndResources(t *testing.T) {
 				t.Errorf("%s is %q, want %q", name, got, want)
 			}
 		}
-		if !slices.ContainsFunc(b.events, func(e string) bool {
+		if !slices.ContainsFunc(b.recordedEvents(), func(e string) bool {
 			return strings.Contains(e, "InvalidEnvironmentVariableNames") && strings.Contains(e, "[MUSTER_EPOCH, nul]")
 		}) {
-			t.Errorf("no event about the skipped keys: %q", b.events)
+			t.Errorf("no event about the skipped keys: %q", b.recordedEvents())
 		}
 	})
 }
@@ -216,17 +216,19 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) || len(b.running()) != 1 {
 			t.Errorf("after a deletion %q", got)
 		}
-		if !slices.ContainsFunc(b.events, func(e string) bool {
+		if !slices.ContainsFunc(b.recordedEvents(), func(e string) bool {
 			return strings.Contains(e, `FailedMount MountVolume.SetUp failed for volume "v": secret "db" not found`)
 		}) {
-			t.Errorf("the event is missing: %q", b.events)
+			t.Errorf("the event is missing: %q", b.recordedEvents())
 		}
+		b.mu.Lock()
 		b.events = nil
+		b.mu.Unlock()
 		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
 		b.settle(time.Second)
 		b.fullSync(1)
 		if b.settle(time.Minute); b.hasEvent("Warning") {
-			t.Errorf("deleted together with its ConfigMap: %q", b.events)
+			t.Errorf("deleted together with its ConfigMap: %q", b.recordedEvents())
 		}
 	})
 }

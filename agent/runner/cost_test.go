@@ -10,9 +10,7 @@ import (
 
 // costEvents returns the ProbesExpensive events.
 func (b *fixture) costEvents() (all []string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, e := range b.events {
+	for _, e := range b.recordedEvents() {
 		if strings.Contains(e, "ProbesExpensive") {
 			all = append(all, e)
 		}

@@ -36,7 +36,7 @@ func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.Cont
 		b.start()
 		b.fullSync(1, fast(p, 5))
 		b.settle(100 * time.Millisecond)
-		for _, e := range b.events {
+		for _, e := range b.recordedEvents() {
 			if _, text, ok := strings.Cut(e, "Warning Failed "); ok {
 				refused = text
 			}
@@ -197,7 +197,7 @@ func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 			p.Spec.HostNetwork = true
 			b.fullSync(1, fast(p, 5))
 			b.settle(100 * time.Millisecond)
-			said := slices.ContainsFunc(b.events, func(e string) bool {
+			said := slices.ContainsFunc(b.recordedEvents(), func(e string) bool {
 				return strings.Contains(e, "spec.hostNetwork: this node has no --allow-privileged-pods")
 			})
 			list, err := b.fake.List(t.Context())
@@ -205,7 +205,7 @@ func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 				t.Fatal(err)
 			}
 			if said == allowed || len(list.Pods) == 0 == allowed {
-				t.Errorf("allowed %v: %d sandboxes, events %q", allowed, len(list.Pods), b.events)
+				t.Errorf("allowed %v: %d sandboxes, events %q", allowed, len(list.Pods), b.recordedEvents())
 			}
 			if allowed && list.Pods[0].IP != b.cfg.HostIP {
 				t.Errorf("a hostNetwork pod has address %s, want the node's", list.Pods[0].IP)

@@ -112,10 +112,14 @@ func (b *fixture) spend(id spec.ProbeID, cpu time.Duration) {
 	b.spent[id] = machine.ProbeUsage{CPU: s.CPU + cpu, Attempts: s.Attempts + 1}
 }
 
-func (b *fixture) hasEvent(part string) bool {
+func (b *fixture) recordedEvents() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.ContainsFunc(b.events, func(e string) bool { return strings.Contains(e, part) })
+	return slices.Clone(b.events)
+}
+
+func (b *fixture) hasEvent(part string) bool {
+	return slices.ContainsFunc(b.recordedEvents(), func(e string) bool { return strings.Contains(e, part) })
 }
 
 func (b *fixture) Slot(ctx context.Context, uid string, epoch int64) (int, error) {

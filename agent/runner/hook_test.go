@@ -57,7 +57,7 @@ func TestPostStartHookRunsBeforeProbes(t *testing.T) {
 				}
 				b.settle(2 * time.Second)
 				if b.probeCount() != 1 || b.hasEvent("Hook") {
-					t.Errorf("%d probes, events %q", b.probeCount(), b.events)
+					t.Errorf("%d probes, events %q", b.probeCount(), b.recordedEvents())
 				}
 				if want := map[string]string{"exec": "warm $(UP)", "httpGet": "127.77.1.1/warm"}[name]; said != want {
 					t.Errorf("got %q, want %q", said, want)
@@ -75,7 +75,7 @@ func TestFailedPostStartHookIsReported(t *testing.T) {
 		b.fullSync(1, fast(podWithHooks(execHook("warm"), nil), 1))
 		b.settle(5 * time.Second)
 		if !b.hasEvent("spec.containers{web} Warning FailedPostStartHook PostStartHook failed") || len(b.running()) != 0 {
-			t.Errorf("events %q, runs %v", b.events, b.running())
+			t.Errorf("events %q, runs %v", b.recordedEvents(), b.running())
 		}
 		if !strings.Contains(b.log.String(), "no database") {
 			t.Error("the log does not contain the cause")
@@ -147,7 +147,7 @@ func TestPreStopHookCountsAgainstGracePeriod(t *testing.T) {
 					t.Errorf("still running after %v", tt.gone)
 				}
 				if got := b.hasEvent("spec.containers{web} Warning FailedPreStopHook PreStopHook failed"); got != tt.failed {
-					t.Errorf("events %q", b.events)
+					t.Errorf("events %q", b.recordedEvents())
 				}
 			})
 		})
@@ -171,7 +171,7 @@ func TestShorterGracePeriodCancelsPreStopHook(t *testing.T) {
 		b.fullSync(1, fast(now, 1))
 		b.settle(4 * time.Second)
 		if len(b.running()) != 0 || b.hasEvent("FailedPreStopHook") {
-			t.Errorf("runs %v, events %q", b.running(), b.events)
+			t.Errorf("runs %v, events %q", b.running(), b.recordedEvents())
 		}
 	})
 }

@@ -113,7 +113,7 @@ func (b *fixture) wantAfter(d time.Duration, want ...string) {
 func (b *fixture) wantEvent(part string) {
 	b.t.Helper()
 	if !b.hasEvent(part) {
-		b.t.Errorf("no event with %q in %q", part, b.events)
+		b.t.Errorf("no event with %q in %q", part, b.recordedEvents())
 	}
 }
 
@@ -194,7 +194,7 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 		b.run(imagePod("slow", "app:1"))
 		b.wantAfter(4*time.Minute, "ContainerCreating", "ContainerCreating")
 		const progress = "1.0 of 4.0 MB downloaded, 0 of 2 layers unpacked"
-		shown, events := b.mustStatus("a", 1).Status.Containers[0].State.Waiting.Message, strings.Count(fmt.Sprint(b.events), progress)
+		shown, events := b.mustStatus("a", 1).Status.Containers[0].State.Waiting.Message, strings.Count(fmt.Sprint(b.recordedEvents()), progress)
 		if !strings.Contains(shown, progress) || events != 3 {
 			t.Errorf("message %q and %d progress events, want %q and 3", shown, events, progress)
 		}
@@ -206,7 +206,7 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 		b.fullSync(1)
 		b.settle(time.Second)
 		if _, held := b.status("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
-			t.Errorf("after the deletion: present %v, %d pulls, events %q", held, s.active.Load(), b.events)
+			t.Errorf("after the deletion: present %v, %d pulls, events %q", held, s.active.Load(), b.recordedEvents())
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 				b.settle(time.Second)
 				all, _ := b.r.ContainerHistory(t.Context(), "a", "")
 				if hint := all[0].Terminations[0].Hint; (hint != "") != tt.hint || b.hasEvent("can't switch users or chown") != tt.hint {
-					t.Errorf("hint %q, events %q", hint, b.events)
+					t.Errorf("hint %q, events %q", hint, b.recordedEvents())
 				}
 			})
 		})

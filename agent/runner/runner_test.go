@@ -332,7 +332,7 @@ func TestStartIsTriedAgainWhileTheLeaseIsShort(t *testing.T) {
 		b.refuse(false)
 		b.settle(1200 * time.Millisecond)
 		if len(b.running()) != 1 || b.hasEvent("Warning") {
-			t.Errorf("running %v, events %v", b.running(), b.events)
+			t.Errorf("running %v, events %v", b.running(), b.recordedEvents())
 		}
 	})
 }
@@ -347,7 +347,7 @@ func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
 		if !b.hasEvent("Warning SupervisorDied") {
-			t.Errorf("events %v", b.events)
+			t.Errorf("events %v", b.recordedEvents())
 		}
 	})
 }
@@ -541,7 +541,7 @@ func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 		}
 		if !b.hasEvent("pod-a spec.containers{web} Normal Killing Container web failed liveness probe, will be restarted") ||
 			!b.hasEvent("Warning Unhealthy Liveness probe failed: no") {
-			t.Errorf("events %v", b.events)
+			t.Errorf("events %v", b.recordedEvents())
 		}
 		a := fast(p, 1)
 		a.Stop = true
@@ -622,7 +622,7 @@ func TestFencedPodsNeedALease(t *testing.T) {
 		b.fullSync(1, fenced(pod("f"), 1))
 		b.settle(time.Second)
 		if b.calls("EnsurePod") != 0 || !b.hasEvent("FailedCreatePodSandBox ensure sandbox: fenced pods: not supported") {
-			t.Errorf("calls %v, events %v", b.fake.Calls(), b.events)
+			t.Errorf("calls %v, events %v", b.fake.Calls(), b.recordedEvents())
 		}
 		b.stop()
 	})
@@ -686,7 +686,7 @@ func TestPodStartsOnlyWithItsHostPortsPublished(t *testing.T) {
 		b.fullSync(1, fast(publishing(), 1))
 		b.settle(time.Second)
 		if !b.hasEvent("hostPort 80: this node has no pod network") {
-			t.Errorf("events %v", b.events)
+			t.Errorf("events %v", b.recordedEvents())
 		}
 	})
 }
@@ -762,7 +762,7 @@ func TestSharedPortCausesWarning(t *testing.T) {
 		b.fullSync(1, fast(one, 1), fast(two, 2))
 		b.settle(time.Second)
 		if !b.hasEvent("pod-b  Warning PortShared port 8080 is declared by pod default/pod-a on this node too") {
-			t.Errorf("events %v", b.events)
+			t.Errorf("events %v", b.recordedEvents())
 		}
 	})
 }
