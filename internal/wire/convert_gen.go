@@ -10,11 +10,11 @@ import (
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
-var dec = &pbDecoder{}
+var dec = &decoding{}
 
-type pbDecoder struct{}
+type decoding struct{}
 
-func (c *pbDecoder) attempt(context *parser, source *v1.ProbeAttempt) spec.Attempt {
+func (c *decoding) attempt(context *parser, source *v1.ProbeAttempt) spec.Attempt {
 	var specAttempt spec.Attempt
 	if source != nil {
 		specAttempt.Start = decodeTime(context, (*source).Time)
@@ -28,7 +28,7 @@ func (c *pbDecoder) attempt(context *parser, source *v1.ProbeAttempt) spec.Attem
 	}
 	return specAttempt
 }
-func (c *pbDecoder) binding(context *parser, source *v1.Binding) *spec.Binding {
+func (c *decoding) binding(context *parser, source *v1.Binding) *spec.Binding {
 	var pSpecBinding *spec.Binding
 	if source != nil {
 		var specBinding spec.Binding
@@ -42,7 +42,7 @@ func (c *pbDecoder) binding(context *parser, source *v1.Binding) *spec.Binding {
 	}
 	return pSpecBinding
 }
-func (c *pbDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
+func (c *decoding) blob(context *parser, source *v1.Blob) *spec.Blob {
 	var pSpecBlob *spec.Blob
 	if source != nil {
 		var specBlob spec.Blob
@@ -51,7 +51,7 @@ func (c *pbDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
 	}
 	return pSpecBlob
 }
-func (c *pbDecoder) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
+func (c *decoding) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
 	var pSpecPodDisruptionBudget *spec.PodDisruptionBudget
 	if source != nil {
 		var specPodDisruptionBudget spec.PodDisruptionBudget
@@ -61,7 +61,7 @@ func (c *pbDecoder) budget(context *parser, source *v1.PodDisruptionBudget) *spe
 	}
 	return pSpecPodDisruptionBudget
 }
-func (c *pbDecoder) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
+func (c *decoding) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
 	var specPodDisruptionBudgetSpec spec.PodDisruptionBudgetSpec
 	if source != nil {
 		specPodDisruptionBudgetSpec.MinAvailable = decodeIntOrPercent((*source).MinAvailable)
@@ -71,7 +71,7 @@ func (c *pbDecoder) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSp
 	}
 	return specPodDisruptionBudgetSpec
 }
-func (c *pbDecoder) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
+func (c *decoding) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
 	var pSpecBudgetState *spec.BudgetState
 	if source != nil {
 		var specBudgetState spec.BudgetState
@@ -81,7 +81,7 @@ func (c *pbDecoder) budgetState(context *parser, source *v1.BudgetState) *spec.B
 	}
 	return pSpecBudgetState
 }
-func (c *pbDecoder) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
+func (c *decoding) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
 	if source != nil {
 		var specConfigMap spec.ConfigMap
@@ -93,7 +93,7 @@ func (c *pbDecoder) configMap(context *parser, source *v1.ConfigMap) *spec.Confi
 	}
 	return pSpecConfigMap
 }
-func (c *pbDecoder) container(context *parser, source *v1.Container) spec.Container {
+func (c *decoding) container(context *parser, source *v1.Container) spec.Container {
 	var specContainer spec.Container
 	if source != nil {
 		specContainer.Name = (*source).Name
@@ -160,7 +160,7 @@ func (c *pbDecoder) container(context *parser, source *v1.Container) spec.Contai
 	}
 	return specContainer
 }
-func (c *pbDecoder) containerHistory(context *parser, source *v11.ContainerEvidence) *spec.ContainerHistory {
+func (c *decoding) containerHistory(context *parser, source *v11.ContainerEvidence) *spec.ContainerHistory {
 	var pSpecContainerHistory *spec.ContainerHistory
 	if source != nil {
 		var specContainerHistory spec.ContainerHistory
@@ -178,7 +178,7 @@ func (c *pbDecoder) containerHistory(context *parser, source *v11.ContainerEvide
 	}
 	return pSpecContainerHistory
 }
-func (c *pbDecoder) containerState(context *parser, source *v1.ContainerState) spec.ContainerState {
+func (c *decoding) containerState(context *parser, source *v1.ContainerState) spec.ContainerState {
 	var specContainerState spec.ContainerState
 	if source != nil {
 		specContainerState.Waiting = c.pMusterv1ContainerWaitingToPSpecWaiting((*source).GetWaiting())
@@ -187,7 +187,7 @@ func (c *pbDecoder) containerState(context *parser, source *v1.ContainerState) s
 	}
 	return specContainerState
 }
-func (c *pbDecoder) deployment(context *parser, source *v1.Deployment) *spec.Deployment {
+func (c *decoding) deployment(context *parser, source *v1.Deployment) *spec.Deployment {
 	var pSpecDeployment *spec.Deployment
 	if source != nil {
 		var specDeployment spec.Deployment
@@ -198,7 +198,7 @@ func (c *pbDecoder) deployment(context *parser, source *v1.Deployment) *spec.Dep
 	}
 	return pSpecDeployment
 }
-func (c *pbDecoder) deploymentRevision(context *parser, source *v1.DeploymentRevision) *spec.DeploymentRevision {
+func (c *decoding) deploymentRevision(context *parser, source *v1.DeploymentRevision) *spec.DeploymentRevision {
 	var pSpecDeploymentRevision *spec.DeploymentRevision
 	if source != nil {
 		var specDeploymentRevision spec.DeploymentRevision
@@ -212,7 +212,7 @@ func (c *pbDecoder) deploymentRevision(context *parser, source *v1.DeploymentRev
 	}
 	return pSpecDeploymentRevision
 }
-func (c *pbDecoder) deploymentSpec(context *parser, source *v1.DeploymentSpec) spec.DeploymentSpec {
+func (c *decoding) deploymentSpec(context *parser, source *v1.DeploymentSpec) spec.DeploymentSpec {
 	specDeploymentSpec := unsetDeploymentSpec()
 	if source != nil {
 		if (*source).Replicas != nil {
@@ -228,7 +228,7 @@ func (c *pbDecoder) deploymentSpec(context *parser, source *v1.DeploymentSpec) s
 	}
 	return specDeploymentSpec
 }
-func (c *pbDecoder) deploymentStatus(context *parser, source *v1.DeploymentStatus) spec.DeploymentStatus {
+func (c *decoding) deploymentStatus(context *parser, source *v1.DeploymentStatus) spec.DeploymentStatus {
 	var specDeploymentStatus spec.DeploymentStatus
 	if source != nil {
 		specDeploymentStatus.ObservedGeneration = (*source).ObservedGeneration
@@ -247,7 +247,7 @@ func (c *pbDecoder) deploymentStatus(context *parser, source *v1.DeploymentStatu
 	}
 	return specDeploymentStatus
 }
-func (c *pbDecoder) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
+func (c *decoding) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	var pSpecEmptyDir *spec.EmptyDir
 	if source != nil {
 		var specEmptyDir spec.EmptyDir
@@ -257,7 +257,7 @@ func (c *pbDecoder) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	}
 	return pSpecEmptyDir
 }
-func (c *pbDecoder) endpointList(source []*v1.Endpoint) []spec.Endpoint {
+func (c *decoding) endpointList(source []*v1.Endpoint) []spec.Endpoint {
 	var specEndpointList []spec.Endpoint
 	if source != nil {
 		specEndpointList = make([]spec.Endpoint, len(source))
@@ -267,7 +267,7 @@ func (c *pbDecoder) endpointList(source []*v1.Endpoint) []spec.Endpoint {
 	}
 	return specEndpointList
 }
-func (c *pbDecoder) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoints {
+func (c *decoding) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoints {
 	var pSpecEndpoints *spec.Endpoints
 	if source != nil {
 		var specEndpoints spec.Endpoints
@@ -277,7 +277,7 @@ func (c *pbDecoder) endpoints(context *parser, source *v1.Endpoints) *spec.Endpo
 	}
 	return pSpecEndpoints
 }
-func (c *pbDecoder) event(context *parser, source *v1.Event) *spec.Event {
+func (c *decoding) event(context *parser, source *v1.Event) *spec.Event {
 	var pSpecEvent *spec.Event
 	if source != nil {
 		var specEvent spec.Event
@@ -295,7 +295,7 @@ func (c *pbDecoder) event(context *parser, source *v1.Event) *spec.Event {
 	}
 	return pSpecEvent
 }
-func (c *pbDecoder) failover(context *parser, source *v1.Failover) *spec.Failover {
+func (c *decoding) failover(context *parser, source *v1.Failover) *spec.Failover {
 	var pSpecFailover *spec.Failover
 	if source != nil {
 		var specFailover spec.Failover
@@ -313,7 +313,7 @@ func (c *pbDecoder) failover(context *parser, source *v1.Failover) *spec.Failove
 	}
 	return pSpecFailover
 }
-func (c *pbDecoder) handler(source *v1.Probe) spec.Handler {
+func (c *decoding) handler(source *v1.Probe) spec.Handler {
 	var specHandler spec.Handler
 	if source != nil {
 		specHandler.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
@@ -323,7 +323,7 @@ func (c *pbDecoder) handler(source *v1.Probe) spec.Handler {
 	}
 	return specHandler
 }
-func (c *pbDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
+func (c *decoding) hook(context *parser, source *v1.Hook) *spec.Hook {
 	var pSpecHook *spec.Hook
 	if source != nil {
 		var specHook spec.Hook
@@ -334,7 +334,7 @@ func (c *pbDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
 	}
 	return pSpecHook
 }
-func (c *pbDecoder) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
+func (c *decoding) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
 	var pSpecLeadership *spec.Leadership
 	if source != nil {
 		var specLeadership spec.Leadership
@@ -343,7 +343,7 @@ func (c *pbDecoder) leadership(context *parser, source *v1.Leadership) *spec.Lea
 	}
 	return pSpecLeadership
 }
-func (c *pbDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
+func (c *decoding) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
 	if source != nil {
 		specMeta.Namespace = (*source).Namespace
@@ -360,7 +360,7 @@ func (c *pbDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
 	}
 	return specMeta
 }
-func (c *pbDecoder) node(context *parser, source *v1.Node) *spec.Node {
+func (c *decoding) node(context *parser, source *v1.Node) *spec.Node {
 	var pSpecNode *spec.Node
 	if source != nil {
 		var specNode spec.Node
@@ -376,7 +376,7 @@ func (c *pbDecoder) node(context *parser, source *v1.Node) *spec.Node {
 	}
 	return pSpecNode
 }
-func (c *pbDecoder) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInfo {
+func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInfo {
 	var pSpecNodeInfo *spec.NodeInfo
 	if source != nil {
 		var specNodeInfo spec.NodeInfo
@@ -414,7 +414,7 @@ func (c *pbDecoder) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeIn
 	}
 	return pSpecNodeInfo
 }
-func (c *pbDecoder) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLease {
+func (c *decoding) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLease {
 	var pSpecNodeLease *spec.NodeLease
 	if source != nil {
 		var specNodeLease spec.NodeLease
@@ -433,7 +433,7 @@ func (c *pbDecoder) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeL
 	}
 	return pSpecNodeLease
 }
-func (c *pbDecoder) nodeStatus(context *parser, source *v1.NodeStatus) *spec.NodeStatus {
+func (c *decoding) nodeStatus(context *parser, source *v1.NodeStatus) *spec.NodeStatus {
 	var pSpecNodeStatus *spec.NodeStatus
 	if source != nil {
 		var specNodeStatus spec.NodeStatus
@@ -447,7 +447,7 @@ func (c *pbDecoder) nodeStatus(context *parser, source *v1.NodeStatus) *spec.Nod
 	}
 	return pSpecNodeStatus
 }
-func (c *pbDecoder) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm {
+func (c *decoding) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm {
 	var specNodeTerm spec.NodeTerm
 	if source != nil {
 		if (*source).MatchExpressions != nil {
@@ -465,7 +465,7 @@ func (c *pbDecoder) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm
 	}
 	return specNodeTerm
 }
-func (c *pbDecoder) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context *parser) spec.Affinity {
+func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context *parser) spec.Affinity {
 	var specAffinity spec.Affinity
 	if source != nil {
 		specAffinity.Node = c.pMusterv1NodeAffinityToSpecNodeAffinity((*source).Node, context)
@@ -474,7 +474,7 @@ func (c *pbDecoder) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context
 	}
 	return specAffinity
 }
-func (c *pbDecoder) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
+func (c *decoding) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
 	var specCondition spec.Condition
 	if source != nil {
 		specCondition.Type = (*source).Type
@@ -485,7 +485,7 @@ func (c *pbDecoder) pMusterv1ConditionToSpecCondition(source *v1.Condition, cont
 	}
 	return specCondition
 }
-func (c *pbDecoder) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) spec.Port {
+func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) spec.Port {
 	var specPort spec.Port
 	if source != nil {
 		specPort.Name = (*source).Name
@@ -495,7 +495,7 @@ func (c *pbDecoder) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) s
 	}
 	return specPort
 }
-func (c *pbDecoder) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerRunning, context *parser) *spec.Running {
+func (c *decoding) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerRunning, context *parser) *spec.Running {
 	var pSpecRunning *spec.Running
 	if source != nil {
 		var specRunning spec.Running
@@ -504,7 +504,7 @@ func (c *pbDecoder) pMusterv1ContainerRunningToPSpecRunning(source *v1.Container
 	}
 	return pSpecRunning
 }
-func (c *pbDecoder) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity) spec.ContainerSecurity {
+func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity) spec.ContainerSecurity {
 	var specContainerSecurity spec.ContainerSecurity
 	if source != nil {
 		specContainerSecurity.RunAsUser = (*source).RunAsUser
@@ -518,7 +518,7 @@ func (c *pbDecoder) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1
 	}
 	return specContainerSecurity
 }
-func (c *pbDecoder) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.ContainerStatus, context *parser) spec.ContainerStatus {
+func (c *decoding) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.ContainerStatus, context *parser) spec.ContainerStatus {
 	var specContainerStatus spec.ContainerStatus
 	if source != nil {
 		specContainerStatus.Name = (*source).Name
@@ -533,7 +533,7 @@ func (c *pbDecoder) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.Con
 	}
 	return specContainerStatus
 }
-func (c *pbDecoder) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.ContainerTerminated, context *parser) *spec.Terminated {
+func (c *decoding) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.ContainerTerminated, context *parser) *spec.Terminated {
 	var pSpecTerminated *spec.Terminated
 	if source != nil {
 		var specTerminated spec.Terminated
@@ -548,7 +548,7 @@ func (c *pbDecoder) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.Con
 	}
 	return pSpecTerminated
 }
-func (c *pbDecoder) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.ContainerTerminated, context *parser) spec.Terminated {
+func (c *decoding) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.ContainerTerminated, context *parser) spec.Terminated {
 	var specTerminated spec.Terminated
 	if source != nil {
 		specTerminated.ExitCode = (*source).ExitCode
@@ -561,7 +561,7 @@ func (c *pbDecoder) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.Cont
 	}
 	return specTerminated
 }
-func (c *pbDecoder) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerWaiting) *spec.Waiting {
+func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerWaiting) *spec.Waiting {
 	var pSpecWaiting *spec.Waiting
 	if source != nil {
 		var specWaiting spec.Waiting
@@ -571,7 +571,7 @@ func (c *pbDecoder) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.Container
 	}
 	return pSpecWaiting
 }
-func (c *pbDecoder) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.DeploymentStrategy, context *parser) spec.Strategy {
+func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.DeploymentStrategy, context *parser) spec.Strategy {
 	var specStrategy spec.Strategy
 	if source != nil {
 		specStrategy.Type = decodeStrategyType(context, (*source).Type)
@@ -580,7 +580,7 @@ func (c *pbDecoder) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.Deploym
 	}
 	return specStrategy
 }
-func (c *pbDecoder) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
+func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
 	var pSpecDNSConfig *spec.DNSConfig
 	if source != nil {
 		var specDNSConfig spec.DNSConfig
@@ -596,7 +596,7 @@ func (c *pbDecoder) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *sp
 	}
 	return pSpecDNSConfig
 }
-func (c *pbDecoder) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.DNSOption {
+func (c *decoding) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.DNSOption {
 	var specDNSOption spec.DNSOption
 	if source != nil {
 		specDNSOption.Name = (*source).Name
@@ -604,7 +604,7 @@ func (c *pbDecoder) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec
 	}
 	return specDNSOption
 }
-func (c *pbDecoder) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort) spec.EndpointPort {
+func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort) spec.EndpointPort {
 	var specEndpointPort spec.EndpointPort
 	if source != nil {
 		specEndpointPort.Name = (*source).Name
@@ -613,7 +613,7 @@ func (c *pbDecoder) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointP
 	}
 	return specEndpointPort
 }
-func (c *pbDecoder) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.Endpoint {
+func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.Endpoint {
 	var specEndpoint spec.Endpoint
 	if source != nil {
 		specEndpoint.IP = (*source).Ip
@@ -631,7 +631,7 @@ func (c *pbDecoder) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.En
 	}
 	return specEndpoint
 }
-func (c *pbDecoder) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFrom {
+func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFrom {
 	var specEnvFrom spec.EnvFrom
 	if source != nil {
 		specEnvFrom.Prefix = (*source).Prefix
@@ -641,7 +641,7 @@ func (c *pbDecoder) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFr
 	}
 	return specEnvFrom
 }
-func (c *pbDecoder) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
+func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
 	var specEnvVar spec.EnvVar
 	if source != nil {
 		specEnvVar.Name = (*source).Name
@@ -652,7 +652,7 @@ func (c *pbDecoder) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
 	}
 	return specEnvVar
 }
-func (c *pbDecoder) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *spec.ExecAction {
+func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *spec.ExecAction {
 	var pSpecExecAction *spec.ExecAction
 	if source != nil {
 		var specExecAction spec.ExecAction
@@ -661,7 +661,7 @@ func (c *pbDecoder) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) 
 	}
 	return pSpecExecAction
 }
-func (c *pbDecoder) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.FileItem {
+func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.FileItem {
 	var specFileItem spec.FileItem
 	if source != nil {
 		specFileItem.Key = (*source).Key
@@ -672,7 +672,7 @@ func (c *pbDecoder) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.Fi
 	}
 	return specFileItem
 }
-func (c *pbDecoder) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) spec.FileSource {
+func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) spec.FileSource {
 	var specFileSource spec.FileSource
 	if source != nil {
 		specFileSource.Kind = (*source).Kind
@@ -687,7 +687,7 @@ func (c *pbDecoder) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) s
 	}
 	return specFileSource
 }
-func (c *pbDecoder) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *spec.Files {
+func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *spec.Files {
 	var pSpecFiles *spec.Files
 	if source != nil {
 		var specFiles spec.Files
@@ -703,7 +703,7 @@ func (c *pbDecoder) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *sp
 	}
 	return pSpecFiles
 }
-func (c *pbDecoder) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *spec.GRPCAction {
+func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *spec.GRPCAction {
 	var pSpecGRPCAction *spec.GRPCAction
 	if source != nil {
 		var specGRPCAction spec.GRPCAction
@@ -714,7 +714,7 @@ func (c *pbDecoder) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) 
 	}
 	return pSpecGRPCAction
 }
-func (c *pbDecoder) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
+func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
 	if source != nil {
 		var specHTTPAction spec.HTTPAction
@@ -733,7 +733,7 @@ func (c *pbDecoder) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAc
 	}
 	return pSpecHTTPAction
 }
-func (c *pbDecoder) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.Header {
+func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.Header {
 	var specHeader spec.Header
 	if source != nil {
 		specHeader.Name = (*source).Name
@@ -741,7 +741,7 @@ func (c *pbDecoder) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.
 	}
 	return specHeader
 }
-func (c *pbDecoder) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) *spec.KeyRef {
+func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
 	if source != nil {
 		var specKeyRef spec.KeyRef
@@ -753,7 +753,7 @@ func (c *pbDecoder) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) 
 	}
 	return pSpecKeyRef
 }
-func (c *pbDecoder) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.LabelExpression, context *parser) spec.SelectorExpression {
+func (c *decoding) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.LabelExpression, context *parser) spec.SelectorExpression {
 	var specSelectorExpression spec.SelectorExpression
 	if source != nil {
 		specSelectorExpression.Key = (*source).Key
@@ -762,7 +762,7 @@ func (c *pbDecoder) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.
 	}
 	return specSelectorExpression
 }
-func (c *pbDecoder) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffinity, context *parser) spec.NodeAffinity {
+func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffinity, context *parser) spec.NodeAffinity {
 	var specNodeAffinity spec.NodeAffinity
 	if source != nil {
 		specNodeAffinity.Required = c.pMusterv1NodeSelectorToPSpecNodeSelector((*source).Required, context)
@@ -775,7 +775,7 @@ func (c *pbDecoder) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffin
 	}
 	return specNodeAffinity
 }
-func (c *pbDecoder) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.NodeImage {
+func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.NodeImage {
 	var specNodeImage spec.NodeImage
 	if source != nil {
 		specNodeImage.Names = (*source).Names
@@ -783,7 +783,7 @@ func (c *pbDecoder) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec
 	}
 	return specNodeImage
 }
-func (c *pbDecoder) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.NodeRequirement, context *parser) spec.NodeRequirement {
+func (c *decoding) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.NodeRequirement, context *parser) spec.NodeRequirement {
 	var specNodeRequirement spec.NodeRequirement
 	if source != nil {
 		specNodeRequirement.Key = (*source).Key
@@ -792,7 +792,7 @@ func (c *pbDecoder) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.Nod
 	}
 	return specNodeRequirement
 }
-func (c *pbDecoder) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelector, context *parser) *spec.NodeSelector {
+func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelector, context *parser) *spec.NodeSelector {
 	var pSpecNodeSelector *spec.NodeSelector
 	if source != nil {
 		var specNodeSelector spec.NodeSelector
@@ -806,7 +806,7 @@ func (c *pbDecoder) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSele
 	}
 	return pSpecNodeSelector
 }
-func (c *pbDecoder) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
+func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
 	if source != nil {
 		specObjectRef.Kind = (*source).Kind
@@ -817,7 +817,7 @@ func (c *pbDecoder) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectRef
 	}
 	return specObjectRef
 }
-func (c *pbDecoder) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerReference) *spec.OwnerRef {
+func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerReference) *spec.OwnerRef {
 	var pSpecOwnerRef *spec.OwnerRef
 	if source != nil {
 		var specOwnerRef spec.OwnerRef
@@ -828,7 +828,7 @@ func (c *pbDecoder) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerRefer
 	}
 	return pSpecOwnerRef
 }
-func (c *pbDecoder) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity, context *parser) spec.PodAffinity {
+func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
 	if source != nil {
 		if (*source).Required != nil {
@@ -846,7 +846,7 @@ func (c *pbDecoder) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity
 	}
 	return specPodAffinity
 }
-func (c *pbDecoder) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity) spec.PodSecurity {
+func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity) spec.PodSecurity {
 	var specPodSecurity spec.PodSecurity
 	if source != nil {
 		specPodSecurity.RunAsUser = (*source).RunAsUser
@@ -858,7 +858,7 @@ func (c *pbDecoder) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity
 	}
 	return specPodSecurity
 }
-func (c *pbDecoder) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, context *parser) spec.PodStatus {
+func (c *decoding) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, context *parser) spec.PodStatus {
 	var specPodStatus spec.PodStatus
 	if source != nil {
 		specPodStatus.Phase = decodePhase(context, (*source).Phase)
@@ -889,7 +889,7 @@ func (c *pbDecoder) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, cont
 	}
 	return specPodStatus
 }
-func (c *pbDecoder) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
+func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
 	var specPreferredNodeTerm spec.PreferredNodeTerm
 	if source != nil {
 		specPreferredNodeTerm.Weight = (*source).Weight
@@ -897,7 +897,7 @@ func (c *pbDecoder) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1
 	}
 	return specPreferredNodeTerm
 }
-func (c *pbDecoder) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
+func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
 	var specResourceList spec.ResourceList
 	if source != nil {
 		specResourceList.MilliCPU = (*source).MilliCpu
@@ -905,7 +905,7 @@ func (c *pbDecoder) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceL
 	}
 	return specResourceList
 }
-func (c *pbDecoder) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference) *spec.ResourceRef {
+func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference) *spec.ResourceRef {
 	var pSpecResourceRef *spec.ResourceRef
 	if source != nil {
 		var specResourceRef spec.ResourceRef
@@ -916,7 +916,7 @@ func (c *pbDecoder) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.Reso
 	}
 	return pSpecResourceRef
 }
-func (c *pbDecoder) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule) spec.RestartRule {
+func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule) spec.RestartRule {
 	var specRestartRule spec.RestartRule
 	if source != nil {
 		specRestartRule.Action = (*source).Action
@@ -925,7 +925,7 @@ func (c *pbDecoder) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule
 	}
 	return specRestartRule
 }
-func (c *pbDecoder) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
+func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
 	if source != nil {
 		var specSleepAction spec.SleepAction
@@ -934,7 +934,7 @@ func (c *pbDecoder) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepActio
 	}
 	return pSpecSleepAction
 }
-func (c *pbDecoder) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
+func (c *decoding) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
 	var specTaint spec.Taint
 	if source != nil {
 		specTaint.Key = (*source).Key
@@ -943,7 +943,7 @@ func (c *pbDecoder) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser)
 	}
 	return specTaint
 }
-func (c *pbDecoder) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
+func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
 	var pSpecTCPAction *spec.TCPAction
 	if source != nil {
 		var specTCPAction spec.TCPAction
@@ -953,7 +953,7 @@ func (c *pbDecoder) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocke
 	}
 	return pSpecTCPAction
 }
-func (c *pbDecoder) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
+func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
 	var specMount spec.Mount
 	if source != nil {
 		specMount.Volume = (*source).Volume
@@ -963,7 +963,7 @@ func (c *pbDecoder) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec
 	}
 	return specMount
 }
-func (c *pbDecoder) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
+func (c *decoding) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
 	var specVolume spec.Volume
 	if source != nil {
 		specVolume.Name = (*source).Name
@@ -974,7 +974,7 @@ func (c *pbDecoder) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
 	}
 	return specVolume
 }
-func (c *pbDecoder) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
+func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
 	var specWeightedPodTerm spec.WeightedPodTerm
 	if source != nil {
 		specWeightedPodTerm.Weight = (*source).Weight
@@ -982,7 +982,7 @@ func (c *pbDecoder) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.Wei
 	}
 	return specWeightedPodTerm
 }
-func (c *pbDecoder) pod(context *parser, source *v1.Pod) *spec.Pod {
+func (c *decoding) pod(context *parser, source *v1.Pod) *spec.Pod {
 	var pSpecPod *spec.Pod
 	if source != nil {
 		var specPod spec.Pod
@@ -992,7 +992,7 @@ func (c *pbDecoder) pod(context *parser, source *v1.Pod) *spec.Pod {
 	}
 	return pSpecPod
 }
-func (c *pbDecoder) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
+func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 	specPodSpec := unsetPodSpec()
 	if source != nil {
 		if (*source).InitContainers != nil {
@@ -1044,7 +1044,7 @@ func (c *pbDecoder) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 	}
 	return specPodSpec
 }
-func (c *pbDecoder) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
+func (c *decoding) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
 	var specPodTerm spec.PodTerm
 	if source != nil {
 		specPodTerm.Selector = decodeOptionalSelector(context, (*source).LabelSelector)
@@ -1054,7 +1054,7 @@ func (c *pbDecoder) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
 	}
 	return specPodTerm
 }
-func (c *pbDecoder) portRef(source *v1.PortReference) spec.PortRef {
+func (c *decoding) portRef(source *v1.PortReference) spec.PortRef {
 	var specPortRef spec.PortRef
 	if source != nil {
 		specPortRef.Number = (*source).GetNumber()
@@ -1062,7 +1062,7 @@ func (c *pbDecoder) portRef(source *v1.PortReference) spec.PortRef {
 	}
 	return specPortRef
 }
-func (c *pbDecoder) probe(context *parser, source *v1.Probe) *spec.Probe {
+func (c *decoding) probe(context *parser, source *v1.Probe) *spec.Probe {
 	var pSpecProbe *spec.Probe
 	if source != nil {
 		var specProbe spec.Probe
@@ -1077,7 +1077,7 @@ func (c *pbDecoder) probe(context *parser, source *v1.Probe) *spec.Probe {
 	}
 	return pSpecProbe
 }
-func (c *pbDecoder) probeChange(context *parser, source *v11.ProbeChange) spec.ProbeState {
+func (c *decoding) probeChange(context *parser, source *v11.ProbeChange) spec.ProbeState {
 	var specProbeState spec.ProbeState
 	if source != nil {
 		specProbeState.Verdict = decodeResult(context, (*source).Verdict)
@@ -1088,7 +1088,7 @@ func (c *pbDecoder) probeChange(context *parser, source *v11.ProbeChange) spec.P
 	}
 	return specProbeState
 }
-func (c *pbDecoder) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
+func (c *decoding) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
 	var pSpecReportedStatus *spec.ReportedStatus
 	if source != nil {
 		var specReportedStatus spec.ReportedStatus
@@ -1100,7 +1100,7 @@ func (c *pbDecoder) reportedStatus(context *parser, source *v1.HeldStatus) *spec
 	}
 	return pSpecReportedStatus
 }
-func (c *pbDecoder) resources(source *v1.Container) spec.Resources {
+func (c *decoding) resources(source *v1.Container) spec.Resources {
 	var specResources spec.Resources
 	if source != nil {
 		specResources.Requests = c.pMusterv1ResourceListToSpecResourceList((*source).Requests)
@@ -1109,7 +1109,7 @@ func (c *pbDecoder) resources(source *v1.Container) spec.Resources {
 	}
 	return specResources
 }
-func (c *pbDecoder) secret(context *parser, source *v1.Secret) *spec.Secret {
+func (c *decoding) secret(context *parser, source *v1.Secret) *spec.Secret {
 	var pSpecSecret *spec.Secret
 	if source != nil {
 		var specSecret spec.Secret
@@ -1121,7 +1121,7 @@ func (c *pbDecoder) secret(context *parser, source *v1.Secret) *spec.Secret {
 	}
 	return pSpecSecret
 }
-func (c *pbDecoder) selector(context *parser, source *v1.LabelSelector) spec.Selector {
+func (c *decoding) selector(context *parser, source *v1.LabelSelector) spec.Selector {
 	var specSelector spec.Selector
 	if source != nil {
 		specSelector.Labels = (*source).MatchLabels
@@ -1134,7 +1134,7 @@ func (c *pbDecoder) selector(context *parser, source *v1.LabelSelector) spec.Sel
 	}
 	return specSelector
 }
-func (c *pbDecoder) service(context *parser, source *v1.Service) *spec.Service {
+func (c *decoding) service(context *parser, source *v1.Service) *spec.Service {
 	var pSpecService *spec.Service
 	if source != nil {
 		var specService spec.Service
@@ -1144,7 +1144,7 @@ func (c *pbDecoder) service(context *parser, source *v1.Service) *spec.Service {
 	}
 	return pSpecService
 }
-func (c *pbDecoder) servicePort(source *v1.ServicePort) spec.ServicePort {
+func (c *decoding) servicePort(source *v1.ServicePort) spec.ServicePort {
 	var specServicePort spec.ServicePort
 	if source != nil {
 		specServicePort.Name = (*source).Name
@@ -1155,7 +1155,7 @@ func (c *pbDecoder) servicePort(source *v1.ServicePort) spec.ServicePort {
 	}
 	return specServicePort
 }
-func (c *pbDecoder) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
+func (c *decoding) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
 	var specServiceSpec spec.ServiceSpec
 	if source != nil {
 		specServiceSpec.Selector = (*source).Selector
@@ -1176,7 +1176,7 @@ func (c *pbDecoder) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
 	}
 	return specServiceSpec
 }
-func (c *pbDecoder) spreadConstraint(context *parser, source *v1.TopologySpreadConstraint) spec.SpreadConstraint {
+func (c *decoding) spreadConstraint(context *parser, source *v1.TopologySpreadConstraint) spec.SpreadConstraint {
 	var specSpreadConstraint spec.SpreadConstraint
 	if source != nil {
 		specSpreadConstraint.MaxSkew = (*source).MaxSkew
@@ -1190,7 +1190,7 @@ func (c *pbDecoder) spreadConstraint(context *parser, source *v1.TopologySpreadC
 	}
 	return specSpreadConstraint
 }
-func (c *pbDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
+func (c *decoding) stop(context *parser, source *v1.Stop) *spec.Stop {
 	var pSpecStop *spec.Stop
 	if source != nil {
 		var specStop spec.Stop
@@ -1200,7 +1200,7 @@ func (c *pbDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
 	}
 	return pSpecStop
 }
-func (c *pbDecoder) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
+func (c *decoding) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
 	if source != nil {
 		specPodTemplate.Labels = (*source).Labels
@@ -1209,7 +1209,7 @@ func (c *pbDecoder) template(context *parser, source *v1.PodTemplate) spec.PodTe
 	}
 	return specPodTemplate
 }
-func (c *pbDecoder) terminationRecord(context *parser, source *v11.InstanceEnd) spec.TerminationRecord {
+func (c *decoding) terminationRecord(context *parser, source *v11.InstanceEnd) spec.TerminationRecord {
 	var specTerminationRecord spec.TerminationRecord
 	if source != nil {
 		specTerminationRecord.Terminated = c.pMusterv1ContainerTerminatedToSpecTerminated((*source).Terminated, context)
@@ -1231,7 +1231,7 @@ func (c *pbDecoder) terminationRecord(context *parser, source *v11.InstanceEnd) 
 	}
 	return specTerminationRecord
 }
-func (c *pbDecoder) toleration(context *parser, source *v1.Toleration) spec.Toleration {
+func (c *decoding) toleration(context *parser, source *v1.Toleration) spec.Toleration {
 	var specToleration spec.Toleration
 	if source != nil {
 		specToleration.Key = (*source).Key
@@ -1243,11 +1243,11 @@ func (c *pbDecoder) toleration(context *parser, source *v1.Toleration) spec.Tole
 	return specToleration
 }
 
-var enc = &pbEncoder{}
+var enc = &encoding{}
 
-type pbEncoder struct{}
+type encoding struct{}
 
-func (c *pbEncoder) affinity(source *spec.Affinity) *v1.Affinity {
+func (c *encoding) affinity(source *spec.Affinity) *v1.Affinity {
 	var pMusterv1Affinity *v1.Affinity
 	if source != nil {
 		var musterv1Affinity v1.Affinity
@@ -1258,7 +1258,7 @@ func (c *pbEncoder) affinity(source *spec.Affinity) *v1.Affinity {
 	}
 	return pMusterv1Affinity
 }
-func (c *pbEncoder) binding(source *spec.Binding) *v1.Binding {
+func (c *encoding) binding(source *spec.Binding) *v1.Binding {
 	var pMusterv1Binding *v1.Binding
 	if source != nil {
 		var musterv1Binding v1.Binding
@@ -1272,7 +1272,7 @@ func (c *pbEncoder) binding(source *spec.Binding) *v1.Binding {
 	}
 	return pMusterv1Binding
 }
-func (c *pbEncoder) blob(source *spec.Blob) *v1.Blob {
+func (c *encoding) blob(source *spec.Blob) *v1.Blob {
 	var pMusterv1Blob *v1.Blob
 	if source != nil {
 		var musterv1Blob v1.Blob
@@ -1281,7 +1281,7 @@ func (c *pbEncoder) blob(source *spec.Blob) *v1.Blob {
 	}
 	return pMusterv1Blob
 }
-func (c *pbEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
+func (c *encoding) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
 	var pMusterv1PodDisruptionBudget *v1.PodDisruptionBudget
 	if source != nil {
 		var musterv1PodDisruptionBudget v1.PodDisruptionBudget
@@ -1291,7 +1291,7 @@ func (c *pbEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBu
 	}
 	return pMusterv1PodDisruptionBudget
 }
-func (c *pbEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisruptionBudgetSpec {
+func (c *encoding) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisruptionBudgetSpec {
 	var musterv1PodDisruptionBudgetSpec v1.PodDisruptionBudgetSpec
 	musterv1PodDisruptionBudgetSpec.MinAvailable = encodeIntOrPercent(source.MinAvailable)
 	musterv1PodDisruptionBudgetSpec.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
@@ -1299,7 +1299,7 @@ func (c *pbEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisru
 	musterv1PodDisruptionBudgetSpec.UnhealthyPodEvictionPolicy = encodeUnhealthyPolicy(source.UnhealthyPodPolicy)
 	return &musterv1PodDisruptionBudgetSpec
 }
-func (c *pbEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState {
+func (c *encoding) budgetState(source *spec.BudgetState) *v1.BudgetState {
 	var pMusterv1BudgetState *v1.BudgetState
 	if source != nil {
 		var musterv1BudgetState v1.BudgetState
@@ -1309,7 +1309,7 @@ func (c *pbEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState {
 	}
 	return pMusterv1BudgetState
 }
-func (c *pbEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
+func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
 	var pMusterv1PodDisruptionBudgetStatus *v1.PodDisruptionBudgetStatus
 	if source != nil {
 		var musterv1PodDisruptionBudgetStatus v1.PodDisruptionBudgetStatus
@@ -1321,7 +1321,7 @@ func (c *pbEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.Pod
 	}
 	return pMusterv1PodDisruptionBudgetStatus
 }
-func (c *pbEncoder) configMap(source *spec.ConfigMap) *v1.ConfigMap {
+func (c *encoding) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	var pMusterv1ConfigMap *v1.ConfigMap
 	if source != nil {
 		var musterv1ConfigMap v1.ConfigMap
@@ -1333,7 +1333,7 @@ func (c *pbEncoder) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	}
 	return pMusterv1ConfigMap
 }
-func (c *pbEncoder) container(source spec.Container) *v1.Container {
+func (c *encoding) container(source spec.Container) *v1.Container {
 	var musterv1Container v1.Container
 	musterv1Container.Name = source.Name
 	musterv1Container.Image = source.Image
@@ -1384,7 +1384,7 @@ func (c *pbEncoder) container(source spec.Container) *v1.Container {
 	musterv1Container.EphemeralStorageLimitBytes = source.Resources.EphemeralStorageLimit
 	return &musterv1Container
 }
-func (c *pbEncoder) containerHistory(source *spec.ContainerHistory) *v11.ContainerEvidence {
+func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.ContainerEvidence {
 	var pAgentv1ContainerEvidence *v11.ContainerEvidence
 	if source != nil {
 		var agentv1ContainerEvidence v11.ContainerEvidence
@@ -1408,7 +1408,7 @@ func (c *pbEncoder) containerHistory(source *spec.ContainerHistory) *v11.Contain
 	}
 	return pAgentv1ContainerEvidence
 }
-func (c *pbEncoder) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
+func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
 	var pMusterv1ContainerSecurity *v1.ContainerSecurity
 	if source != nil {
 		var musterv1ContainerSecurity v1.ContainerSecurity
@@ -1424,7 +1424,7 @@ func (c *pbEncoder) containerSecurity(source *spec.ContainerSecurity) *v1.Contai
 	}
 	return pMusterv1ContainerSecurity
 }
-func (c *pbEncoder) deployment(source *spec.Deployment) *v1.Deployment {
+func (c *encoding) deployment(source *spec.Deployment) *v1.Deployment {
 	var pMusterv1Deployment *v1.Deployment
 	if source != nil {
 		var musterv1Deployment v1.Deployment
@@ -1435,7 +1435,7 @@ func (c *pbEncoder) deployment(source *spec.Deployment) *v1.Deployment {
 	}
 	return pMusterv1Deployment
 }
-func (c *pbEncoder) deploymentRevision(source *spec.DeploymentRevision) *v1.DeploymentRevision {
+func (c *encoding) deploymentRevision(source *spec.DeploymentRevision) *v1.DeploymentRevision {
 	var pMusterv1DeploymentRevision *v1.DeploymentRevision
 	if source != nil {
 		var musterv1DeploymentRevision v1.DeploymentRevision
@@ -1449,7 +1449,7 @@ func (c *pbEncoder) deploymentRevision(source *spec.DeploymentRevision) *v1.Depl
 	}
 	return pMusterv1DeploymentRevision
 }
-func (c *pbEncoder) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec {
+func (c *encoding) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec {
 	var musterv1DeploymentSpec v1.DeploymentSpec
 	pInt32 := source.Replicas
 	musterv1DeploymentSpec.Replicas = &pInt32
@@ -1462,7 +1462,7 @@ func (c *pbEncoder) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpe
 	musterv1DeploymentSpec.Paused = source.Paused
 	return &musterv1DeploymentSpec
 }
-func (c *pbEncoder) deploymentStatus(source spec.DeploymentStatus) *v1.DeploymentStatus {
+func (c *encoding) deploymentStatus(source spec.DeploymentStatus) *v1.DeploymentStatus {
 	var musterv1DeploymentStatus v1.DeploymentStatus
 	musterv1DeploymentStatus.ObservedGeneration = source.ObservedGeneration
 	musterv1DeploymentStatus.Replicas = source.Replicas
@@ -1479,7 +1479,7 @@ func (c *pbEncoder) deploymentStatus(source spec.DeploymentStatus) *v1.Deploymen
 	musterv1DeploymentStatus.ProgressTime = encodeTime(source.ProgressTime)
 	return &musterv1DeploymentStatus
 }
-func (c *pbEncoder) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
+func (c *encoding) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
 	var pMusterv1EmptyDir *v1.EmptyDir
 	if source != nil {
 		var musterv1EmptyDir v1.EmptyDir
@@ -1489,7 +1489,7 @@ func (c *pbEncoder) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
 	}
 	return pMusterv1EmptyDir
 }
-func (c *pbEncoder) endpointList(source []spec.Endpoint) []*v1.Endpoint {
+func (c *encoding) endpointList(source []spec.Endpoint) []*v1.Endpoint {
 	var pMusterv1EndpointList []*v1.Endpoint
 	if source != nil {
 		pMusterv1EndpointList = make([]*v1.Endpoint, len(source))
@@ -1499,7 +1499,7 @@ func (c *pbEncoder) endpointList(source []spec.Endpoint) []*v1.Endpoint {
 	}
 	return pMusterv1EndpointList
 }
-func (c *pbEncoder) endpoints(source *spec.Endpoints) *v1.Endpoints {
+func (c *encoding) endpoints(source *spec.Endpoints) *v1.Endpoints {
 	var pMusterv1Endpoints *v1.Endpoints
 	if source != nil {
 		var musterv1Endpoints v1.Endpoints
@@ -1509,7 +1509,7 @@ func (c *pbEncoder) endpoints(source *spec.Endpoints) *v1.Endpoints {
 	}
 	return pMusterv1Endpoints
 }
-func (c *pbEncoder) event(source *spec.Event) *v1.Event {
+func (c *encoding) event(source *spec.Event) *v1.Event {
 	var pMusterv1Event *v1.Event
 	if source != nil {
 		var musterv1Event v1.Event
@@ -1527,7 +1527,7 @@ func (c *pbEncoder) event(source *spec.Event) *v1.Event {
 	}
 	return pMusterv1Event
 }
-func (c *pbEncoder) exec(source *spec.ExecAction) *v1.ExecAction {
+func (c *encoding) exec(source *spec.ExecAction) *v1.ExecAction {
 	var pMusterv1ExecAction *v1.ExecAction
 	if source != nil {
 		var musterv1ExecAction v1.ExecAction
@@ -1536,7 +1536,7 @@ func (c *pbEncoder) exec(source *spec.ExecAction) *v1.ExecAction {
 	}
 	return pMusterv1ExecAction
 }
-func (c *pbEncoder) failover(source *spec.Failover) *v1.Failover {
+func (c *encoding) failover(source *spec.Failover) *v1.Failover {
 	var pMusterv1Failover *v1.Failover
 	if source != nil {
 		var musterv1Failover v1.Failover
@@ -1555,7 +1555,7 @@ func (c *pbEncoder) failover(source *spec.Failover) *v1.Failover {
 	}
 	return pMusterv1Failover
 }
-func (c *pbEncoder) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases {
+func (c *encoding) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases {
 	var musterv1FailoverPhases v1.FailoverPhases
 	musterv1FailoverPhases.Detect = unsetIfNegative(source.Detect)
 	musterv1FailoverPhases.Confirm = unsetIfNegative(source.Confirm)
@@ -1566,7 +1566,7 @@ func (c *pbEncoder) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhase
 	musterv1FailoverPhases.Ready = unsetIfNegative(source.Ready)
 	return &musterv1FailoverPhases
 }
-func (c *pbEncoder) grpc(source *spec.GRPCAction) *v1.GrpcAction {
+func (c *encoding) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 	var pMusterv1GrpcAction *v1.GrpcAction
 	if source != nil {
 		var musterv1GrpcAction v1.GrpcAction
@@ -1577,7 +1577,7 @@ func (c *pbEncoder) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 	}
 	return pMusterv1GrpcAction
 }
-func (c *pbEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
+func (c *encoding) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	var pMusterv1HttpGetAction *v1.HttpGetAction
 	if source != nil {
 		var musterv1HttpGetAction v1.HttpGetAction
@@ -1596,7 +1596,7 @@ func (c *pbEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	}
 	return pMusterv1HttpGetAction
 }
-func (c *pbEncoder) leadership(source *spec.Leadership) *v1.Leadership {
+func (c *encoding) leadership(source *spec.Leadership) *v1.Leadership {
 	var pMusterv1Leadership *v1.Leadership
 	if source != nil {
 		var musterv1Leadership v1.Leadership
@@ -1605,7 +1605,7 @@ func (c *pbEncoder) leadership(source *spec.Leadership) *v1.Leadership {
 	}
 	return pMusterv1Leadership
 }
-func (c *pbEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
+func (c *encoding) lifecycle(source *spec.Container) *v1.Lifecycle {
 	var pMusterv1Lifecycle *v1.Lifecycle
 	if source != nil {
 		var musterv1Lifecycle v1.Lifecycle
@@ -1616,7 +1616,7 @@ func (c *pbEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
 	}
 	return pMusterv1Lifecycle
 }
-func (c *pbEncoder) meta(source spec.Meta) *v1.ObjectMeta {
+func (c *encoding) meta(source spec.Meta) *v1.ObjectMeta {
 	var musterv1ObjectMeta v1.ObjectMeta
 	musterv1ObjectMeta.Namespace = source.Namespace
 	musterv1ObjectMeta.Name = source.Name
@@ -1631,7 +1631,7 @@ func (c *pbEncoder) meta(source spec.Meta) *v1.ObjectMeta {
 	musterv1ObjectMeta.Revision = source.Revision
 	return &musterv1ObjectMeta
 }
-func (c *pbEncoder) node(source *spec.Node) *v1.Node {
+func (c *encoding) node(source *spec.Node) *v1.Node {
 	var pMusterv1Node *v1.Node
 	if source != nil {
 		var musterv1Node v1.Node
@@ -1642,7 +1642,7 @@ func (c *pbEncoder) node(source *spec.Node) *v1.Node {
 	}
 	return pMusterv1Node
 }
-func (c *pbEncoder) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
+func (c *encoding) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
 	var pMusterv1NodeAffinity *v1.NodeAffinity
 	if source != nil {
 		var musterv1NodeAffinity v1.NodeAffinity
@@ -1657,7 +1657,7 @@ func (c *pbEncoder) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
 	}
 	return pMusterv1NodeAffinity
 }
-func (c *pbEncoder) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
+func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 	var pMusterv1NodeFacts *v1.NodeFacts
 	if source != nil {
 		var musterv1NodeFacts v1.NodeFacts
@@ -1695,7 +1695,7 @@ func (c *pbEncoder) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 	}
 	return pMusterv1NodeFacts
 }
-func (c *pbEncoder) nodeLease(source *spec.NodeLease) *v1.NodeLease {
+func (c *encoding) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	var pMusterv1NodeLease *v1.NodeLease
 	if source != nil {
 		var musterv1NodeLease v1.NodeLease
@@ -1714,7 +1714,7 @@ func (c *pbEncoder) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	}
 	return pMusterv1NodeLease
 }
-func (c *pbEncoder) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
+func (c *encoding) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 	var pMusterv1NodeStatus *v1.NodeStatus
 	if source != nil {
 		var musterv1NodeStatus v1.NodeStatus
@@ -1728,7 +1728,7 @@ func (c *pbEncoder) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 	}
 	return pMusterv1NodeStatus
 }
-func (c *pbEncoder) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
+func (c *encoding) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
 	var musterv1NodeTerm v1.NodeTerm
 	if source.Labels != nil {
 		musterv1NodeTerm.MatchExpressions = make([]*v1.NodeRequirement, len(source.Labels))
@@ -1744,7 +1744,7 @@ func (c *pbEncoder) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
 	}
 	return &musterv1NodeTerm
 }
-func (c *pbEncoder) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
+func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
 	var pMusterv1DnsConfig *v1.DnsConfig
 	if source != nil {
 		var musterv1DnsConfig v1.DnsConfig
@@ -1760,7 +1760,7 @@ func (c *pbEncoder) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *
 	}
 	return pMusterv1DnsConfig
 }
-func (c *pbEncoder) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.FilesVolume {
+func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.FilesVolume {
 	var pMusterv1FilesVolume *v1.FilesVolume
 	if source != nil {
 		var musterv1FilesVolume v1.FilesVolume
@@ -1776,7 +1776,7 @@ func (c *pbEncoder) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.Fil
 	}
 	return pMusterv1FilesVolume
 }
-func (c *pbEncoder) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
+func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
 	var pMusterv1KeyReference *v1.KeyReference
 	if source != nil {
 		var musterv1KeyReference v1.KeyReference
@@ -1788,7 +1788,7 @@ func (c *pbEncoder) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.
 	}
 	return pMusterv1KeyReference
 }
-func (c *pbEncoder) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v1.NodeSelector {
+func (c *encoding) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v1.NodeSelector {
 	var pMusterv1NodeSelector *v1.NodeSelector
 	if source != nil {
 		var musterv1NodeSelector v1.NodeSelector
@@ -1802,7 +1802,7 @@ func (c *pbEncoder) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSe
 	}
 	return pMusterv1NodeSelector
 }
-func (c *pbEncoder) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v1.OwnerReference {
+func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v1.OwnerReference {
 	var pMusterv1OwnerReference *v1.OwnerReference
 	if source != nil {
 		var musterv1OwnerReference v1.OwnerReference
@@ -1813,7 +1813,7 @@ func (c *pbEncoder) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef
 	}
 	return pMusterv1OwnerReference
 }
-func (c *pbEncoder) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v1.ResourceReference {
+func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v1.ResourceReference {
 	var pMusterv1ResourceReference *v1.ResourceReference
 	if source != nil {
 		var musterv1ResourceReference v1.ResourceReference
@@ -1824,7 +1824,7 @@ func (c *pbEncoder) pSpecResourceRefToPMusterv1ResourceReference(source *spec.Re
 	}
 	return pMusterv1ResourceReference
 }
-func (c *pbEncoder) pod(source *spec.Pod) *v1.Pod {
+func (c *encoding) pod(source *spec.Pod) *v1.Pod {
 	var pMusterv1Pod *v1.Pod
 	if source != nil {
 		var musterv1Pod v1.Pod
@@ -1834,7 +1834,7 @@ func (c *pbEncoder) pod(source *spec.Pod) *v1.Pod {
 	}
 	return pMusterv1Pod
 }
-func (c *pbEncoder) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
+func (c *encoding) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
 	var pMusterv1PodAffinity *v1.PodAffinity
 	if source != nil {
 		var musterv1PodAffinity v1.PodAffinity
@@ -1854,7 +1854,7 @@ func (c *pbEncoder) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
 	}
 	return pMusterv1PodAffinity
 }
-func (c *pbEncoder) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
+func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 	var pMusterv1PodSecurity *v1.PodSecurity
 	if source != nil {
 		var musterv1PodSecurity v1.PodSecurity
@@ -1868,7 +1868,7 @@ func (c *pbEncoder) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 	}
 	return pMusterv1PodSecurity
 }
-func (c *pbEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
+func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	var musterv1PodSpec v1.PodSpec
 	if source.Containers != nil {
 		musterv1PodSpec.Containers = make([]*v1.Container, len(source.Containers))
@@ -1918,7 +1918,7 @@ func (c *pbEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.HostnameOverride = source.HostnameOverride
 	return &musterv1PodSpec
 }
-func (c *pbEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {
+func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {
 	var musterv1PodStatus v1.PodStatus
 	musterv1PodStatus.Phase = encodePhase(source.Phase)
 	musterv1PodStatus.Reason = source.Reason
@@ -1947,7 +1947,7 @@ func (c *pbEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {
 	}
 	return &musterv1PodStatus
 }
-func (c *pbEncoder) podTerm(source spec.PodTerm) *v1.PodTerm {
+func (c *encoding) podTerm(source spec.PodTerm) *v1.PodTerm {
 	var musterv1PodTerm v1.PodTerm
 	musterv1PodTerm.LabelSelector = c.selector(source.Selector)
 	musterv1PodTerm.AllNamespaces = source.AllNamespaces
@@ -1955,7 +1955,7 @@ func (c *pbEncoder) podTerm(source spec.PodTerm) *v1.PodTerm {
 	musterv1PodTerm.TopologyKey = source.TopologyKey
 	return &musterv1PodTerm
 }
-func (c *pbEncoder) probe(source spec.Probe) *v1.Probe {
+func (c *encoding) probe(source spec.Probe) *v1.Probe {
 	var musterv1Probe v1.Probe
 	musterv1Probe.InitialDelay = durationpb.New(source.InitialDelay)
 	musterv1Probe.Period = durationpb.New(source.Period)
@@ -1965,7 +1965,7 @@ func (c *pbEncoder) probe(source spec.Probe) *v1.Probe {
 	musterv1Probe.TerminationGrace = encodeOptionalDuration(source.TerminationGrace)
 	return &musterv1Probe
 }
-func (c *pbEncoder) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
+func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	var musterv1ProbeAttempt v1.ProbeAttempt
 	musterv1ProbeAttempt.Time = encodeTime(source.Attempt.Start)
 	musterv1ProbeAttempt.Container = source.ID.Container
@@ -1979,7 +1979,7 @@ func (c *pbEncoder) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	musterv1ProbeAttempt.Output = source.Attempt.Output
 	return &musterv1ProbeAttempt
 }
-func (c *pbEncoder) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
+func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
 	var pMusterv1HeldStatus *v1.HeldStatus
 	if source != nil {
 		var musterv1HeldStatus v1.HeldStatus
@@ -1991,7 +1991,7 @@ func (c *pbEncoder) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
 	}
 	return pMusterv1HeldStatus
 }
-func (c *pbEncoder) resourceList(source *spec.ResourceList) *v1.ResourceList {
+func (c *encoding) resourceList(source *spec.ResourceList) *v1.ResourceList {
 	var pMusterv1ResourceList *v1.ResourceList
 	if source != nil {
 		var musterv1ResourceList v1.ResourceList
@@ -2001,7 +2001,7 @@ func (c *pbEncoder) resourceList(source *spec.ResourceList) *v1.ResourceList {
 	}
 	return pMusterv1ResourceList
 }
-func (c *pbEncoder) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
+func (c *encoding) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
 	var agentv1RestartGuard v11.RestartGuard
 	agentv1RestartGuard.Uid = source.UID
 	agentv1RestartGuard.Epoch = source.Epoch
@@ -2011,7 +2011,7 @@ func (c *pbEncoder) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
 	agentv1RestartGuard.ReleaseAfter = durationpb.New(source.ReleaseAfter)
 	return &agentv1RestartGuard
 }
-func (c *pbEncoder) restartPermits(source []spec.RestartPermit) []*v11.RestartGuard {
+func (c *encoding) restartPermits(source []spec.RestartPermit) []*v11.RestartGuard {
 	var pAgentv1RestartGuardList []*v11.RestartGuard
 	if source != nil {
 		pAgentv1RestartGuardList = make([]*v11.RestartGuard, len(source))
@@ -2021,7 +2021,7 @@ func (c *pbEncoder) restartPermits(source []spec.RestartPermit) []*v11.RestartGu
 	}
 	return pAgentv1RestartGuardList
 }
-func (c *pbEncoder) running(source *spec.Running) *v1.ContainerRunning {
+func (c *encoding) running(source *spec.Running) *v1.ContainerRunning {
 	var pMusterv1ContainerRunning *v1.ContainerRunning
 	if source != nil {
 		var musterv1ContainerRunning v1.ContainerRunning
@@ -2030,7 +2030,7 @@ func (c *pbEncoder) running(source *spec.Running) *v1.ContainerRunning {
 	}
 	return pMusterv1ContainerRunning
 }
-func (c *pbEncoder) secret(source *spec.Secret) *v1.Secret {
+func (c *encoding) secret(source *spec.Secret) *v1.Secret {
 	var pMusterv1Secret *v1.Secret
 	if source != nil {
 		var musterv1Secret v1.Secret
@@ -2042,7 +2042,7 @@ func (c *pbEncoder) secret(source *spec.Secret) *v1.Secret {
 	}
 	return pMusterv1Secret
 }
-func (c *pbEncoder) selector(source *spec.Selector) *v1.LabelSelector {
+func (c *encoding) selector(source *spec.Selector) *v1.LabelSelector {
 	var pMusterv1LabelSelector *v1.LabelSelector
 	if source != nil {
 		var musterv1LabelSelector v1.LabelSelector
@@ -2057,7 +2057,7 @@ func (c *pbEncoder) selector(source *spec.Selector) *v1.LabelSelector {
 	}
 	return pMusterv1LabelSelector
 }
-func (c *pbEncoder) service(source *spec.Service) *v1.Service {
+func (c *encoding) service(source *spec.Service) *v1.Service {
 	var pMusterv1Service *v1.Service
 	if source != nil {
 		var musterv1Service v1.Service
@@ -2067,7 +2067,7 @@ func (c *pbEncoder) service(source *spec.Service) *v1.Service {
 	}
 	return pMusterv1Service
 }
-func (c *pbEncoder) servicePort(source spec.ServicePort) *v1.ServicePort {
+func (c *encoding) servicePort(source spec.ServicePort) *v1.ServicePort {
 	var musterv1ServicePort v1.ServicePort
 	musterv1ServicePort.Name = source.Name
 	musterv1ServicePort.Protocol = source.Protocol
@@ -2076,7 +2076,7 @@ func (c *pbEncoder) servicePort(source spec.ServicePort) *v1.ServicePort {
 	musterv1ServicePort.NodePort = source.NodePort
 	return &musterv1ServicePort
 }
-func (c *pbEncoder) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
+func (c *encoding) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
 	var musterv1ServiceSpec v1.ServiceSpec
 	musterv1ServiceSpec.Selector = source.Selector
 	if source.Ports != nil {
@@ -2095,7 +2095,7 @@ func (c *pbEncoder) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
 	musterv1ServiceSpec.ExternalTrafficPolicy = source.ExternalPolicy
 	return &musterv1ServiceSpec
 }
-func (c *pbEncoder) sleep(source *spec.SleepAction) *v1.SleepAction {
+func (c *encoding) sleep(source *spec.SleepAction) *v1.SleepAction {
 	var pMusterv1SleepAction *v1.SleepAction
 	if source != nil {
 		var musterv1SleepAction v1.SleepAction
@@ -2104,7 +2104,7 @@ func (c *pbEncoder) sleep(source *spec.SleepAction) *v1.SleepAction {
 	}
 	return pMusterv1SleepAction
 }
-func (c *pbEncoder) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
+func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
 	var musterv1Condition v1.Condition
 	musterv1Condition.Type = source.Type
 	musterv1Condition.Status = string(source.Status)
@@ -2113,7 +2113,7 @@ func (c *pbEncoder) specConditionToPMusterv1Condition(source spec.Condition) *v1
 	musterv1Condition.TransitionTime = encodeTime(source.TransitionTime)
 	return &musterv1Condition
 }
-func (c *pbEncoder) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v1.ContainerStatus {
+func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v1.ContainerStatus {
 	var musterv1ContainerStatus v1.ContainerStatus
 	musterv1ContainerStatus.Name = source.Name
 	musterv1ContainerStatus.Id = source.ID
@@ -2126,20 +2126,20 @@ func (c *pbEncoder) specContainerStatusToPMusterv1ContainerStatus(source spec.Co
 	musterv1ContainerStatus.ImageId = source.ImageID
 	return &musterv1ContainerStatus
 }
-func (c *pbEncoder) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.DnsOption {
+func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.DnsOption {
 	var musterv1DnsOption v1.DnsOption
 	musterv1DnsOption.Name = source.Name
 	musterv1DnsOption.Value = source.Value
 	return &musterv1DnsOption
 }
-func (c *pbEncoder) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
+func (c *encoding) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
 	var musterv1EndpointPort v1.EndpointPort
 	musterv1EndpointPort.Name = source.Name
 	musterv1EndpointPort.Protocol = source.Protocol
 	musterv1EndpointPort.Port = source.Port
 	return &musterv1EndpointPort
 }
-func (c *pbEncoder) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.Endpoint {
+func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.Endpoint {
 	var musterv1Endpoint v1.Endpoint
 	musterv1Endpoint.Ip = source.IP
 	musterv1Endpoint.Ready = source.Ready
@@ -2155,7 +2155,7 @@ func (c *pbEncoder) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.En
 	}
 	return &musterv1Endpoint
 }
-func (c *pbEncoder) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
+func (c *encoding) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
 	var musterv1EnvFrom v1.EnvFrom
 	musterv1EnvFrom.Prefix = source.Prefix
 	musterv1EnvFrom.Kind = source.Kind
@@ -2163,7 +2163,7 @@ func (c *pbEncoder) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFr
 	musterv1EnvFrom.Optional = source.Optional
 	return &musterv1EnvFrom
 }
-func (c *pbEncoder) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
+func (c *encoding) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
 	var musterv1EnvVar v1.EnvVar
 	musterv1EnvVar.Name = source.Name
 	musterv1EnvVar.Value = source.Value
@@ -2172,7 +2172,7 @@ func (c *pbEncoder) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
 	musterv1EnvVar.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1EnvVar
 }
-func (c *pbEncoder) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.FileItem {
+func (c *encoding) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.FileItem {
 	var musterv1FileItem v1.FileItem
 	musterv1FileItem.Key = source.Key
 	musterv1FileItem.Path = source.Path
@@ -2181,7 +2181,7 @@ func (c *pbEncoder) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.Fi
 	musterv1FileItem.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1FileItem
 }
-func (c *pbEncoder) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
+func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
 	var musterv1FileSource v1.FileSource
 	musterv1FileSource.Kind = source.Kind
 	musterv1FileSource.Name = source.Name
@@ -2194,13 +2194,13 @@ func (c *pbEncoder) specFileSourceToPMusterv1FileSource(source spec.FileSource) 
 	}
 	return &musterv1FileSource
 }
-func (c *pbEncoder) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpHeader {
+func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpHeader {
 	var musterv1HttpHeader v1.HttpHeader
 	musterv1HttpHeader.Name = source.Name
 	musterv1HttpHeader.Value = source.Value
 	return &musterv1HttpHeader
 }
-func (c *pbEncoder) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
+func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
 	var musterv1VolumeMount v1.VolumeMount
 	musterv1VolumeMount.Volume = source.Volume
 	musterv1VolumeMount.Path = source.Path
@@ -2208,20 +2208,20 @@ func (c *pbEncoder) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.Volum
 	musterv1VolumeMount.SubPath = source.SubPath
 	return &musterv1VolumeMount
 }
-func (c *pbEncoder) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v1.NodeImage {
+func (c *encoding) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v1.NodeImage {
 	var musterv1NodeImage v1.NodeImage
 	musterv1NodeImage.Names = source.Names
 	musterv1NodeImage.SizeBytes = source.SizeBytes
 	return &musterv1NodeImage
 }
-func (c *pbEncoder) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v1.NodeRequirement {
+func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v1.NodeRequirement {
 	var musterv1NodeRequirement v1.NodeRequirement
 	musterv1NodeRequirement.Key = source.Key
 	musterv1NodeRequirement.Operator = encodeNodeOperator(source.Operator)
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
 }
-func (c *pbEncoder) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
+func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
 	var musterv1ObjectReference v1.ObjectReference
 	musterv1ObjectReference.Kind = source.Kind
 	musterv1ObjectReference.Namespace = source.Namespace
@@ -2230,14 +2230,14 @@ func (c *pbEncoder) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRe
 	musterv1ObjectReference.FieldPath = source.FieldPath
 	return &musterv1ObjectReference
 }
-func (c *pbEncoder) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v1.PodTemplate {
+func (c *encoding) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v1.PodTemplate {
 	var musterv1PodTemplate v1.PodTemplate
 	musterv1PodTemplate.Labels = source.Labels
 	musterv1PodTemplate.Annotations = source.Annotations
 	musterv1PodTemplate.Spec = c.podSpec(source.Spec)
 	return &musterv1PodTemplate
 }
-func (c *pbEncoder) specPortToPMusterv1ContainerPort(source spec.Port) *v1.ContainerPort {
+func (c *encoding) specPortToPMusterv1ContainerPort(source spec.Port) *v1.ContainerPort {
 	var musterv1ContainerPort v1.ContainerPort
 	musterv1ContainerPort.Name = source.Name
 	musterv1ContainerPort.Number = source.Number
@@ -2245,41 +2245,41 @@ func (c *pbEncoder) specPortToPMusterv1ContainerPort(source spec.Port) *v1.Conta
 	musterv1ContainerPort.HostPort = source.HostPort
 	return &musterv1ContainerPort
 }
-func (c *pbEncoder) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v1.PreferredNodeTerm {
+func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v1.PreferredNodeTerm {
 	var musterv1PreferredNodeTerm v1.PreferredNodeTerm
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
 }
-func (c *pbEncoder) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
+func (c *encoding) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
 	var musterv1RestartRule v1.RestartRule
 	musterv1RestartRule.Action = source.Action
 	musterv1RestartRule.In = source.In
 	musterv1RestartRule.ExitCodes = source.ExitCodes
 	return &musterv1RestartRule
 }
-func (c *pbEncoder) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v1.LabelExpression {
+func (c *encoding) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v1.LabelExpression {
 	var musterv1LabelExpression v1.LabelExpression
 	musterv1LabelExpression.Key = source.Key
 	musterv1LabelExpression.Operator = encodeSelectorOperator(source.Operator)
 	musterv1LabelExpression.Values = source.Values
 	return &musterv1LabelExpression
 }
-func (c *pbEncoder) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v1.DeploymentStrategy {
+func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v1.DeploymentStrategy {
 	var musterv1DeploymentStrategy v1.DeploymentStrategy
 	musterv1DeploymentStrategy.Type = encodeStrategyType(source.Type)
 	musterv1DeploymentStrategy.MaxSurge = encodeIntOrPercent(source.MaxSurge)
 	musterv1DeploymentStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
 	return &musterv1DeploymentStrategy
 }
-func (c *pbEncoder) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
+func (c *encoding) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
 	var musterv1Taint v1.Taint
 	musterv1Taint.Key = source.Key
 	musterv1Taint.Value = source.Value
 	musterv1Taint.Effect = encodeTaintEffect(source.Effect)
 	return &musterv1Taint
 }
-func (c *pbEncoder) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v1.ContainerTerminated {
+func (c *encoding) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v1.ContainerTerminated {
 	var musterv1ContainerTerminated v1.ContainerTerminated
 	musterv1ContainerTerminated.ExitCode = source.ExitCode
 	musterv1ContainerTerminated.Signal = source.Signal
@@ -2290,7 +2290,7 @@ func (c *pbEncoder) specTerminatedToPMusterv1ContainerTerminated(source spec.Ter
 	musterv1ContainerTerminated.Id = source.ID
 	return &musterv1ContainerTerminated
 }
-func (c *pbEncoder) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
+func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
 	var musterv1Volume v1.Volume
 	musterv1Volume.Name = source.Name
 	musterv1Volume.HostPath = source.HostPath
@@ -2299,13 +2299,13 @@ func (c *pbEncoder) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
 	return &musterv1Volume
 }
-func (c *pbEncoder) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
+func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
 	var musterv1WeightedPodTerm v1.WeightedPodTerm
 	musterv1WeightedPodTerm.Weight = source.Weight
 	musterv1WeightedPodTerm.Term = c.podTerm(source.Term)
 	return &musterv1WeightedPodTerm
 }
-func (c *pbEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySpreadConstraint {
+func (c *encoding) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySpreadConstraint {
 	var musterv1TopologySpreadConstraint v1.TopologySpreadConstraint
 	musterv1TopologySpreadConstraint.MaxSkew = source.MaxSkew
 	musterv1TopologySpreadConstraint.TopologyKey = source.TopologyKey
@@ -2317,7 +2317,7 @@ func (c *pbEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.TopologyS
 	musterv1TopologySpreadConstraint.MatchLabelKeys = source.MatchLabelKeys
 	return &musterv1TopologySpreadConstraint
 }
-func (c *pbEncoder) stop(source *spec.Stop) *v1.Stop {
+func (c *encoding) stop(source *spec.Stop) *v1.Stop {
 	var pMusterv1Stop *v1.Stop
 	if source != nil {
 		var musterv1Stop v1.Stop
@@ -2327,7 +2327,7 @@ func (c *pbEncoder) stop(source *spec.Stop) *v1.Stop {
 	}
 	return pMusterv1Stop
 }
-func (c *pbEncoder) taints(source []spec.Taint) []*v1.Taint {
+func (c *encoding) taints(source []spec.Taint) []*v1.Taint {
 	var pMusterv1TaintList []*v1.Taint
 	if source != nil {
 		pMusterv1TaintList = make([]*v1.Taint, len(source))
@@ -2337,7 +2337,7 @@ func (c *pbEncoder) taints(source []spec.Taint) []*v1.Taint {
 	}
 	return pMusterv1TaintList
 }
-func (c *pbEncoder) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
+func (c *encoding) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
 	var pMusterv1TcpSocketAction *v1.TcpSocketAction
 	if source != nil {
 		var musterv1TcpSocketAction v1.TcpSocketAction
@@ -2347,7 +2347,7 @@ func (c *pbEncoder) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
 	}
 	return pMusterv1TcpSocketAction
 }
-func (c *pbEncoder) terminated(source *spec.Terminated) *v1.ContainerTerminated {
+func (c *encoding) terminated(source *spec.Terminated) *v1.ContainerTerminated {
 	var pMusterv1ContainerTerminated *v1.ContainerTerminated
 	if source != nil {
 		var musterv1ContainerTerminated v1.ContainerTerminated
@@ -2362,7 +2362,7 @@ func (c *pbEncoder) terminated(source *spec.Terminated) *v1.ContainerTerminated 
 	}
 	return pMusterv1ContainerTerminated
 }
-func (c *pbEncoder) terminationRecord(source spec.TerminationRecord) *v11.InstanceEnd {
+func (c *encoding) terminationRecord(source spec.TerminationRecord) *v11.InstanceEnd {
 	var agentv1InstanceEnd v11.InstanceEnd
 	agentv1InstanceEnd.Attempt = source.Attempt
 	agentv1InstanceEnd.Terminated = c.specTerminatedToPMusterv1ContainerTerminated(source.Terminated)
@@ -2376,7 +2376,7 @@ func (c *pbEncoder) terminationRecord(source spec.TerminationRecord) *v11.Instan
 	agentv1InstanceEnd.Hint = source.Hint
 	return &agentv1InstanceEnd
 }
-func (c *pbEncoder) toleration(source spec.Toleration) *v1.Toleration {
+func (c *encoding) toleration(source spec.Toleration) *v1.Toleration {
 	var musterv1Toleration v1.Toleration
 	musterv1Toleration.Key = source.Key
 	musterv1Toleration.Operator = encodeTolerationOperator(source.Operator)
@@ -2385,7 +2385,7 @@ func (c *pbEncoder) toleration(source spec.Toleration) *v1.Toleration {
 	musterv1Toleration.TolerationSeconds = source.Seconds
 	return &musterv1Toleration
 }
-func (c *pbEncoder) waiting(source *spec.Waiting) *v1.ContainerWaiting {
+func (c *encoding) waiting(source *spec.Waiting) *v1.ContainerWaiting {
 	var pMusterv1ContainerWaiting *v1.ContainerWaiting
 	if source != nil {
 		var musterv1ContainerWaiting v1.ContainerWaiting

@@ -17,9 +17,9 @@ import (
 // input does not stop a conversion, but is recorded in the parser.
 //
 // goverter:converter
-// goverter:name pbDecoder
+// goverter:name decoding
 // goverter:output:file convert_gen.go
-// goverter:output:raw var dec = &pbDecoder{}
+// goverter:output:raw var dec = &decoding{}
 // goverter:matchIgnoreCase
 // goverter:skipCopySameType
 // goverter:useZeroValueOnPointerInconsistency

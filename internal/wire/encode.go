@@ -19,9 +19,9 @@ import (
 // functions return nil instead of an empty message. Do not change that behavior, because stored records are compared by their bytes.
 //
 // goverter:converter
-// goverter:name pbEncoder
+// goverter:name encoding
 // goverter:output:file convert_gen.go
-// goverter:output:raw var enc = &pbEncoder{}
+// goverter:output:raw var enc = &encoding{}
 // goverter:matchIgnoreCase
 // goverter:ignoreUnexported
 // goverter:skipCopySameType
