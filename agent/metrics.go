@@ -100,14 +100,14 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram reports whether two probes under the same pod name have the same histogram labels. That happens while a pod is
-// replaced, because the histogram has no pod_uid label.
+// sharesHistogram reports whether two probes are counted in the same histogram. Their pods must have the same name. The histogram
+// has no pod_uid label, so a pod shares it with its replacement.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget deletes the series of a removed probe. If another probe has the same histogram labels, the histogram counts are added to
-// that probe.
+// Forget deletes the series of a removed probe. If the probe shares its histogram with another probe, the other probe inherits
+// the counts.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -46,7 +46,7 @@ const arch = runtime.GOARCH
 // allocatable returns the CPU and memory that pods may request, which is the whole machine.
 func allocatable() spec.ResourceList {
 	var info unix.Sysinfo_t
-	_ = unix.Sysinfo(&info) // on failure the node reports no memory
+	_ = unix.Sysinfo(&info) // if this fails, the node reports 0 bytes of memory
 	return spec.ResourceList{MilliCPU: int64(runtime.NumCPU()) * 1000, MemoryBytes: int64(info.Totalram) * int64(info.Unit)}
 }
 

@@ -55,7 +55,8 @@ func (a *Agent) buildProber(context.Context) (err error) {
 	return err
 }
 
-// historyFile opens the probe history file. It returns nil if the file is disabled or cannot be opened, because pods can run without it.
+// historyFile opens the probe history file. It returns nil if the file is disabled or cannot be opened. That is not fatal,
+// because pods can run without the file.
 func (a *Agent) historyFile(path string) *history.File {
 	if a.cfg.ProbeHistoryMiB == 0 {
 		return nil

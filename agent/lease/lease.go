@@ -43,7 +43,7 @@ type Page interface {
 	SetDeadline(slot int, at time.Duration)
 	// Deadline returns the slot's deadline, or 0 if the slot belongs to another epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed returns the latest deadline for which the slot's supervisor may have set its kill timer.
+	// Armed returns an upper bound for the time at which the kill timer of the slot's supervisor fires.
 	Armed(slot int) time.Duration
 	// Latest returns the maximum of Deadline and Armed over all slots.
 	Latest() time.Duration
@@ -63,8 +63,7 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the fence page on which the slot was assigned. If the fence page has been replaced since then, this field still
-	// refers to the old page.
+	// page is the fence page on which the slot was assigned. It may no longer be the current page.
 	page Page
 }
 
@@ -107,8 +106,8 @@ func Instance(dir string) (string, error) {
 	return id.Instance, err
 }
 
-// New loads the last session number. It calls newInstance for a fresh ID if the data directory is new, copied or moved, because
-// the original agent may still be running with the old ID.
+// New returns a Lease that continues from the stored session number. If the data directory is new, copied or moved, New gets a
+// fresh ID from newInstance. A copy must not reuse the old ID, because the original agent may still be running.
 func New(cfg Config, newInstance func() string) (*Lease, error) {
 	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())

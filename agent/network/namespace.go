@@ -25,7 +25,7 @@ func InNamespace(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			runtime.UnlockOSThread() // if switching back failed, the thread stays locked and Go terminates it
+			runtime.UnlockOSThread() // only on success: Go terminates a locked thread instead of reusing it
 		}
 		done <- err
 	}()

@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The waiting reasons of a container without its image, as the kubelet names them.
+// These are the kubelet's status reasons for a container that is waiting for its image.
 const (
 	reasonErrImagePull     = "ErrImagePull"
 	reasonImagePullBackOff = "ImagePullBackOff"
@@ -22,7 +22,7 @@ const pullErrorShown = 3 * time.Second
 // moved may crash repeatedly until its dependencies are available again.
 const failoverRecovery = 5 * time.Minute
 
-// pull tracks the image pull for a container's next start. It is not persisted, so a restarted agent pulls again without back-off.
+// pull tracks the image pull for a container's next start. It is not saved, so an agent restart resets the back-off.
 type pull struct {
 	// imageID is set once the image is ready. It is cleared when the container starts, so that the pull policy applies again to
 	// the next start.
@@ -49,8 +49,8 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
-// keepsOrder reports whether the containers after this one in the spec must wait while its image is pulled. They wait only for
-// its first start in a sandbox, and only if no earlier pull or start has failed.
+// keepsOrder reports whether later containers in the spec must wait for this container's image pull. They wait only if this
+// container has not yet started in the sandbox, and has had no failed pull or start.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }
@@ -111,5 +111,5 @@ func (m *Machine) PullProgress(name, text string) {
 	}
 }
 
-// RetryPull ends a container's pull back-off early, because the image or new credentials have arrived.
+// RetryPull ends a container's pull back-off early. Call it when the image or new credentials become available.
 func (m *Machine) RetryPull(name string) { m.containers[name].pull.failedAt = time.Time{} }

@@ -102,8 +102,8 @@ func deferralReason(w *Desired) (reason, text string) {
 	return "NotAllowed", "the coordinator has not allowed it"
 }
 
-// livenessUnknown reports whether an adopted container has no liveness verdict yet. Its restart may have been deferred before the
-// agent restarted, so the RestartHeld condition must stay unchanged.
+// livenessUnknown reports whether a container has had no liveness verdict since the agent restarted. The previous agent may have
+// deferred that container's restart, so the RestartHeld condition must not change yet.
 func (m *Machine) livenessUnknown(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {

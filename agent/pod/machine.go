@@ -11,13 +11,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The retry constants set the delay after a failed action. The constant resync is the interval at which an unready container gets
-// an extra readiness probe while the pod's state does not change.
 const (
+	// These are the delays before a failed action is retried.
 	retryFirst  = time.Second
 	retryMax    = 30 * time.Second
 	retryFenced = 200 * time.Millisecond
-	resync      = time.Minute
+	// resync is how often an unready container gets an extra readiness probe if the pod's state does not change.
+	resync = time.Minute
 	// stopSlack is how long a stop may exceed its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
 	// maxText limits external text, such as errors and probe output, in a status or an event.
@@ -31,11 +31,11 @@ type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced means that the lease expired and the pod waits for a new assignment. fencedSandbox is the creation time of the
-	// sandbox that was running then. It prevents the same expiry from being handled twice.
-	fenced        bool
+	// fenced means that the lease has expired and the pod waits for a new assignment.
+	fenced bool
+	// fencedSandbox is the creation time of the sandbox whose lease expired. It prevents handling the same expiry twice.
 	fencedSandbox time.Time
-	// evicted is the status message of a pod that the node has terminated permanently. evictedReason, if set, replaces ReasonEvicted.
+	// These are the status message and reason if the node has terminated the pod permanently. The reason defaults to ReasonEvicted.
 	evicted, evictedReason string
 	// mayHaveStarted means that a container may have run even though no instance is recorded.
 	mayHaveStarted bool
@@ -93,9 +93,9 @@ type container struct {
 	// stopping is the ID of the instance that is being stopped. deadline is the end of its grace period.
 	stopping string
 	deadline time.Time
-	// deferredSince is when the restart was first deferred. deferralReported is set once an event has reported that.
-	// stillDeferred is set if the current call of Decide has deferred the restart again.
-	deferredSince                   time.Time
+	// deferredSince is when the restart was first deferred.
+	deferredSince time.Time
+	// These record whether an event has reported the deferral, and whether the current call of Decide has repeated the deferral.
 	deferralReported, stillDeferred bool
 	// killed is the time at which a failed liveness probe last killed the container, on the monotonic clock. It is zero if the
 	// agent has restarted since then.
@@ -122,9 +122,9 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The map first contains
-// each container's restart count from earlier nodes, and may be nil. If assigned is false, no sandbox is created before
-// Reassigned is called.
+// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The optional map has
+// each container's restart count from earlier nodes. If the pod is not assigned yet, it gets no sandbox until Reassigned is
+// called.
 func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -172,7 +172,8 @@ func (m *Machine) Checkpoint() Checkpoint {
 	return mem
 }
 
-// Reassigned allows a fenced pod to start again. Call it only for an assignment from a session that began after the pod was fenced.
+// Reassigned allows the pod to start again after its lease has expired. Call it only when a new session assigns the pod. That
+// session must have begun after the expiry.
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
@@ -415,7 +416,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	}
 }
 
-// reportHints records the FailureHint once for each instance that has exited with an error.
+// reportHints publishes the FailureHint of each instance that has exited with an error. The hint goes into one event and into the
+// termination record.
 func (m *Machine) reportHints() {
 	for name, c := range m.containers {
 		if c.FailureHint == "" || c.running() || len(c.Terminations) == 0 {
@@ -641,7 +643,7 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 }
 
 // stop plans to stop a running instance with the grace period g. If the instance is already stopping, the grace period can only
-// become shorter. The parameter probe is the kind of probe that caused the stop, or 0 if the cause was not a probe.
+// become shorter. If a failed probe caused the stop, pass the probe's kind. Otherwise pass 0.
 func (m *Machine) stop(
 	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
 ) {
@@ -728,7 +730,7 @@ func (m *Machine) inOrder(w *Desired) iter.Seq2[*spec.Container, *container] {
 	}
 }
 
-// any reports whether the function match returns true for at least one container.
+// any reports whether at least one container matches.
 func (m *Machine) any(match func(*container) bool) bool {
 	for _, c := range m.containers {
 		if match(c) {

@@ -2,7 +2,7 @@ package pod
 
 import "github.com/musterhq/muster/internal/spec"
 
-// AssumeStarted records that a container may have started, although this node has no record of it.
+// AssumeStarted makes the Machine assume that the pod may already have run, even if no instance is recorded on this node.
 func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
 
 // cannotRerun reports whether the pod has restartPolicy Never and may have started. Such a pod never gets a second sandbox.

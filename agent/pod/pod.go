@@ -46,7 +46,7 @@ type Observed struct {
 
 // Instance is one run of a container, from start to exit.
 type Instance struct {
-	// ID is unique to the instance. It is empty if the start failed.
+	// ID identifies the instance. It is empty if the start failed.
 	ID      string
 	Name    string
 	Attempt int32
@@ -90,7 +90,7 @@ type ProbeReport struct {
 // ActionKind is the type of an Action. Its value appears in logs and events.
 type ActionKind string
 
-// These are the kinds of action. Names such as Container, Attempt, ID and Grace in their comments are fields of Action.
+// These are the kinds of action.
 const (
 	// EnsureSandbox creates the sandbox.
 	EnsureSandbox ActionKind = "ensure sandbox"
@@ -121,9 +121,9 @@ type Action struct {
 	// PreStop, if true, runs the preStop hook before the container is stopped. The hook's duration is subtracted from Grace, but
 	// the container always has at least MinGrace left to exit.
 	PreStop bool
-	// Urgent lets PullImage use the node's copy of the image if the registry is slow or down.
+	// Urgent applies to PullImage. If the registry is slow or down, an urgent pull may use the node's copy of the image.
 	Urgent bool
-	// Why is the reason for the action, for the log.
+	// Why explains the action in log messages.
 	Why string
 }
 
@@ -156,7 +156,7 @@ type Result struct {
 	Text string
 	// Instance is the instance that StartContainer created.
 	Instance Instance
-	// FailureHint is optional advice to show if the new instance fails.
+	// FailureHint is optional advice for the user. It is shown only after the new instance has failed.
 	FailureHint string
 	// ImageID is set after a successful PullImage.
 	ImageID string
@@ -185,7 +185,7 @@ type Probe struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted. Its verdict starts as unknown (rule 11.2).
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if that verdict is the same as the initially assumed one.
+	// ReportFirst makes the prober report an instance's first verdict, even if it equals the probe's initial value.
 	ReportFirst bool
 	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
 	Deferred bool
@@ -202,7 +202,7 @@ type Plan struct {
 	Stopped bool
 	// Fenced means that the lease has expired. Only an assignment from a newer session restarts the pod.
 	Fenced bool
-	// CancelPulls means that no container will start, so no image is needed.
+	// CancelPulls tells the caller to cancel the pod's image pulls, because no more containers will start.
 	CancelPulls bool
 	Events      []Event
 	// Probes lists all probes that should run. Trigger is the subset to run immediately.
@@ -250,10 +250,10 @@ type ContainerCheckpoint struct {
 	// MustRestart is the ID of an instance that muster has stopped. The container restarts regardless of that instance's exit
 	// code (rule 8.1).
 	MustRestart string `json:"Owed"`
-	// Reset identifies the instance that a RestartAllContainers action replaces. Its value is the instance's attempt number plus
-	// 1, or 0 if there is no such instance. CausedReset is true if this container's exit triggered the action.
-	Reset       int32 `json:",omitempty"`
-	CausedReset bool  `json:"Resetter,omitempty"`
+	// Reset identifies the instance that RestartAllContainers replaces. It is Instance.Attempt + 1, or 0 if no instance is replaced.
+	Reset int32 `json:",omitempty"`
+	// CausedReset is true if this container's exit triggered RestartAllContainers.
+	CausedReset bool `json:"Resetter,omitempty"`
 	Backoff     Backoff
 	// Terminations has the latest termination records. Stop is the request to stop the newest instance, or nil.
 	Terminations []spec.TerminationRecord `json:"Ends,omitempty"`

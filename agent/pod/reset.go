@@ -41,7 +41,7 @@ func (m *Machine) markResets(w *Desired) {
 		if c.exited() && !c.reset() && !c.expired() &&
 			restartsAll(sc, c.Instance.ExitCode) {
 			triggered = true
-			if m.pending(StartContainer, "") { // wait for the new instance, which must be marked too
+			if m.pending(StartContainer, "") { // wait until the start finishes, so that the new instance is marked too
 				continue
 			}
 			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true

@@ -29,7 +29,7 @@ type Backoff struct {
 	Attempt int32
 }
 
-// wait returns the remaining delay before the given attempt may start. The parameter ended is the exit time of the previous instance.
+// wait returns the remaining delay before the given attempt may start. The second argument is the exit time of the previous instance.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -37,7 +37,7 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records the start of an attempt and updates the delay. The parameter ended is the exit time of the previous instance.
+// begin records the start of an attempt and updates the delay. The second argument is the exit time of the previous instance.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start

@@ -26,7 +26,8 @@ const (
 type Image struct {
 	// Name is the full reference.
 	Name string
-	// ImageID, if set, is the ID or digest of the image that the pod runs. If the stored image differs, Name is pulled once more.
+	// ImageID is the ID or digest of the image that the pod currently runs. It is optional. If this node has a different image
+	// under the same name, the Puller pulls the image once more.
 	ImageID string
 	// Auth has the pod's pull secrets. They are kept in memory only.
 	Auth []container.DockerConfig
@@ -57,7 +58,7 @@ type entry struct {
 	pulled  bool
 }
 
-// New returns a Puller with an empty list of images. The callback event records an event about the node, and must not block.
+// New returns a Puller with an empty list of images. The Puller records node events through the given callback, which must not block.
 func New(store Store, event func(warning bool, reason, message string), log *slog.Logger) *Puller {
 	return &Puller{store: store, event: event, log: log, changed: make(chan struct{}, 1)}
 }

@@ -196,8 +196,7 @@ type conn struct {
 	// result is only valid once the attempt has finished.
 	result Result
 
-	// slot is the attempt's index in poller.slots, and the field next is its current stage. After poller.add, only the poller
-	// goroutine uses these two fields.
+	// These are the attempt's index in poller.slots and its current stage. After poller.add, only the poller goroutine uses them.
 	slot int32
 	next stage
 }
@@ -299,7 +298,7 @@ func (c *conn) getFailed(err error) stage {
 	return finished
 }
 
-// head parses the response received so far. The size is 0 if the headers are incomplete.
+// head parses the response received so far. If the headers are incomplete, h.size is 0.
 func (c *conn) head() (h head) {
 	h.parse(c.read)
 	return h
@@ -319,7 +318,7 @@ func (c *conn) finishConnect() stage {
 			return c.dialFailed(os.NewSyscallError("connect", syscall.Errno(n)))
 		}
 	}
-	if c.selfConnected() { // only possible if the port has no listener
+	if c.selfConnected() { // a socket can connect to itself only if the port has no listener
 		return c.dialFailed(os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
 	c.result = Result{Outcome: spec.OutcomeSuccess, CPU: -1}
@@ -390,7 +389,7 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// evaluate decides the next stage from the response received so far. The parameter full is true if the buffer has no space left.
+// evaluate chooses the next stage, based on the response received so far. The second argument is true if the read buffer is full.
 func evaluate(read []byte, full bool) (stage, Result) {
 	var head head
 	switch state := head.parse(read); {
@@ -448,7 +447,7 @@ type poller struct {
 	slots []slot
 	free  []int32
 	count int
-	// spare has disconnected IPv4 sockets. Reusing one is 20% cheaper than closing it and opening another.
+	// spare stores disconnected IPv4 sockets for reuse. Reusing a socket is 20% cheaper than closing it and opening a new one.
 	spare []socket
 	// serving is set while the serve goroutine is running.
 	serving bool
@@ -554,7 +553,7 @@ func (w *poller) openLocked() error {
 func (w *poller) serve() {
 	raw, err := w.poll.SyscallConn()
 	if err != nil {
-		panic(err) // only possible if the file was closed
+		panic(err) // this error is only possible if the file was closed
 	}
 	n := 0
 	poll := func(fd uintptr) bool {
@@ -595,8 +594,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the attempts that have epoll events. If an attempt finishes or must be handed over to net/http, step appends it
-// to the slice ended.
+// step advances the attempts that have epoll events. It appends an attempt to its last argument if the attempt has finished or
+// needs net/http, and returns the extended slice.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -629,7 +628,7 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 	return ended
 }
 
-// sweep finds the attempts that have timed out or were canceled, and appends them to the ended slice.
+// sweep finds the attempts that have timed out or were canceled, and appends them to the given slice.
 func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -184,9 +184,9 @@ const (
 	unsupported
 )
 
-// head is the parsed start of a simple HTTP response. A simple response has a Content-Length and a final status that is not a
-// redirect. The field size counts the bytes of the status line and headers, and the field length counts the bytes of the body.
+// head is the parsed start of a simple HTTP response. A simple response has a Content-Length and a final status that is not a redirect.
 type head struct {
+	// These are the size of the status line and headers in bytes, the status code, and the Content-Length.
 	size, status, length int
 }
 

@@ -26,7 +26,7 @@ const (
 )
 
 // rawServer starts a server that answers every request with the given text, and returns its port. The server sends the text in
-// pieces, whose sizes are listed in splits. The parameter ending selects how the connection ends.
+// pieces of the given sizes. The last argument selects how the connection ends.
 func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

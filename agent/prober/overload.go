@@ -19,8 +19,8 @@ const (
 
 // overload detects overload by counting late attempts. The zero value is ready to use.
 type overload struct {
-	since time.Time
-	// These fields are the statistics of the current window. The field since holds the window's start time.
+	since time.Time // start of the current window
+	// These are the statistics of the current window.
 	started, late int64
 	maxLag        time.Duration
 	// active is set during overload.

@@ -39,8 +39,8 @@ const (
 	maxOutput = 1 << 10
 )
 
-// SlotWidth returns the precision with which a probe with the given period is scheduled. Unless the agent is short of CPU, an
-// attempt is never later than the returned duration. A longer duration saves CPU, because more probes share one wake-up.
+// SlotWidth returns the scheduling precision for a probe with the given period. An attempt starts late by at most this duration,
+// unless the agent is short of CPU. Wider slots save CPU, because more probes share one wake-up.
 func SlotWidth(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
@@ -66,7 +66,7 @@ type Target struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if that verdict is the same as the initially assumed one.
+	// ReportFirst makes the prober report an instance's first verdict, even if it equals the probe's initial value.
 	ReportFirst bool
 	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
 	Deferred bool
@@ -94,7 +94,8 @@ type Config struct {
 	Report func(Report)
 	// Result is called each time a probe has run. If the probe was retried, Result receives only the last attempt.
 	Result func(spec.ProbeID, spec.Attempt)
-	// Last returns the latest attempt that was passed to Result, or nil. It is optional and fills in ProbeState.Last.
+	// Last supplies the value of ProbeState.Last. It returns the latest attempt that the Result callback received, or nil. It is
+	// optional.
 	Last func(spec.ProbeID) *spec.Attempt
 	// StateChanged is called when a probe's verdict, error state or instance changes.
 	StateChanged func(spec.ProbeState)
@@ -127,8 +128,8 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// The field at is the scheduled time, from which the next period is counted. The field due is the time at which the timing
-	// wheel releases the probe, which is the end of a time slot.
+	// entry.at is the scheduled time, from which the next period is counted. entry.due is the end of the probe's slot in the
+	// timing wheel.
 	at, due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
@@ -248,7 +249,7 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	}
 }
 
-// Trigger runs a probe immediately, if it may run, and restarts its period (rule 5.5).
+// Trigger runs a probe immediately and restarts its period (rule 5.5). It does nothing if the probe is not allowed to run now.
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -409,11 +410,9 @@ type run struct {
 	ctx     context.Context
 	entry   *entry
 	request *probe.Request
-	// The field began is the start time of the current attempt. The field lag is the delay of the first attempt after its due
-	// time. The field made counts the finished attempts.
-	began time.Time
-	lag   time.Duration
-	made  int
+	began   time.Time     // start of the current attempt
+	lag     time.Duration // how late the first attempt started
+	made    int           // number of finished attempts
 	// watched measures stalls during the attempt, unless Config.Late is set.
 	watched watch
 }
@@ -590,7 +589,7 @@ func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false
 	if !w.tracker.Enabled() {
-		return // Set queues the entry when the probe is enabled again
+		return // Prober.Set will queue the entry when the probe is enabled again
 	}
 	now, period := p.clock.now(), w.request.Probe.Period
 	if again {

@@ -38,7 +38,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for the duration d in a synctest bubble. The set callback adds the probes.
+// probing runs a prober for the duration d in a synctest bubble. The caller adds the probes in the callback named "set".
 func probing(
 	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder),
 ) *recorder {

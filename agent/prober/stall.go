@@ -40,8 +40,7 @@ type watch struct {
 	after  time.Duration
 	joined bool
 	done   bool
-	// The field before is the monitor's total delay at the time when the watch registered. The field own is the delay with which
-	// the watch's timer fired.
+	// w.before is the monitor's total delay when the watch registered. w.own is how late w.timer fired.
 	before, own time.Duration
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// runStalled runs a prober for the duration d in a synctest bubble, and returns the reports and their times. The callback late
-// simulates stalls of the agent.
+// runStalled runs a prober for the duration d in a synctest bubble, and returns the reports and their times. The last argument is
+// used as Config.Late, to simulate stalls of the agent.
 func runStalled(
 	t *testing.T, d time.Duration, target Target, attempt func(context.Context, *probe.Request) probe.Result,
 	late func(began time.Time) time.Duration,

@@ -28,7 +28,7 @@ func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)
-	if err == nil && pe.status.Phase.Final() { // another pod may have its address by now
+	if err == nil && pe.status.Phase.Final() { // a finished pod's address may already belong to another pod
 		err = fmt.Errorf("pod %s: %w", uid, container.ErrNotRunning)
 	}
 	r.mu.Unlock()

@@ -50,7 +50,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ctx.Err() != nil {
-		return // shutting down; the next agent will list the runtime
+		return // the agent is shutting down; its successor reads the result from the runtime
 	}
 	if a.Kind == pod.RunPostStart { // a hook does not change the runtime's state
 		r.postStartDoneLocked(pe, w, a, err)
@@ -153,8 +153,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
-	// Call withStartSlot only after the wait for the lease. Otherwise this pod would count against maxStarts while it waits, and
-	// delay other pods.
+	// This must come after the wait for the lease. Otherwise a waiting pod would count against maxStarts and delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
@@ -221,7 +220,8 @@ func ports(p *spec.Pod) (all []int32) {
 	return all
 }
 
-// failureHint returns the usual reason why a container with an image fails on this kind of node, or "" if there is none.
+// failureHint returns advice about a restriction of this node that may make the container's image fail. It returns "" if no known
+// restriction applies.
 func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	switch {
 	case uid == 0 && r.cfg.Isolation == container.IsolationUser:
@@ -235,7 +235,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	return ""
 }
 
-// start starts a new instance of a container. It also returns a hint to show if the instance fails (see pod.Result.FailureHint).
+// start starts a new instance of a container. Its second result is the value for pod.Result.FailureHint.
 func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]

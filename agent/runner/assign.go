@@ -18,7 +18,7 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session < r.session {
 		return
 	}
-	if set.Session > r.session { // a new session can restart fenced pods, so drop any request to reconnect
+	if set.Session > r.session { // cancel any request for a new session, because one has just begun
 		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
@@ -59,7 +59,7 @@ func (r *Runner) Assign(set Assignments) {
 		r.saveLocked(pe)
 		r.syncLocked(pe)
 	}
-	wake.Notify(r.filesChanged) // downward API volumes may need new labels
+	wake.Notify(r.filesChanged) // the pods' labels may have changed, so refresh downward API volumes
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
@@ -81,8 +81,8 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// If the runtime has been listed completely, a pod without an entry is known to have no sandbox. Otherwise wait for the
-		// next listing.
+		// After a complete list from the runtime, every sandbox has an entry, so this new pod has no sandbox. Without a complete
+		// list, wait for the next one.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
 			wake.Notify(r.listNow) // a listing that has already started may miss the pod

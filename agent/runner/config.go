@@ -23,14 +23,15 @@ import (
 
 const (
 	// listInterval is how often the runner asks the runtime for its list of pods, even if the runtime signals no change.
-	// minListGap is the minimum pause between two such requests.
 	listInterval = 5 * time.Second
-	minListGap   = 20 * time.Millisecond
-	// retryInterval is the pause before a blocked pod or a failed state write is tried again.
+	// minListGap is the minimum pause between two requests for the runtime's list of pods.
+	minListGap = 20 * time.Millisecond
+	// retryInterval is the pause before the runner checks a blocked pod again, or retries a failed write of a state file.
 	retryInterval = time.Second
-	// resyncInterval is the time after which an unchanged pod is synced again, at the next listing of the runtime.
+	// resyncInterval is the minimum time between periodic syncs of an unchanged pod. These syncs run when the runner lists the
+	// runtime's pods.
 	resyncInterval = 4 * time.Second
-	// minRecheck is the minimum delay of a timed sync, which prevents busy loops.
+	// minRecheck is the minimum delay before a scheduled sync of a pod. This minimum prevents busy loops.
 	minRecheck = 10 * time.Millisecond
 	// firstListWait is how long Runner.All and Runner.LocalPods wait for the first complete list of pods from the runtime.
 	firstListWait = 2 * time.Second
@@ -77,8 +78,8 @@ type Config struct {
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// RefuseImages, if not empty, makes the runner refuse containers that have an image, and is the reason that users see. Such
-	// containers can still be assigned to the node if they were bound before the agent restarted.
+	// RefuseImages explains to users why this node does not run images. If it is set, the runner refuses every container that has
+	// an image. The node can still receive such pods if they were bound before the agent restarted.
 	RefuseImages string
 	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
 	Isolation string
@@ -119,11 +120,11 @@ type Deps struct {
 	// ProbeUsage returns the total CPU time that a probe has used, and the number of attempts that were measured. It is required
 	// if ProbeCPUWarning is set, and must not block or call the runner.
 	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)
-	// Attempts and Memory supply details for termination records. Attempts returns a probe's last n attempts, oldest first.
-	// Memory returns a container's last measured memory use, or 0 if that is unknown. Both are optional, and must not block or
+	// Attempts returns a probe's last n attempts, oldest first, for termination records. It is optional, and must not block or
 	// call the runner.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
-	Memory   func(uid, container string) (memory int64, at time.Time)
+	// Memory returns a container's last measured memory use, or 0 if that is unknown. It is optional, and must not block or call the runner.
+	Memory func(uid, container string) (memory int64, at time.Time)
 	// Failed is called when a start fails or a pull runs out of disk space. It is optional and must not block.
 	Failed func()
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
@@ -172,7 +173,8 @@ type Assignment struct {
 	LimitRestarts bool
 	// Finished means that the pod ran to completion in this epoch. It must not start again, even if local state is gone.
 	Finished bool
-	// MayHaveStarted is set for a pod with restartPolicy Never that must not start again, even if local state is gone.
+	// MayHaveStarted means that the pod has restartPolicy Never and may already have run. It must not start again, even if the
+	// node has lost its state files.
 	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
@@ -184,7 +186,8 @@ type Assignments struct {
 	Session int64
 	// Full means that the list is complete, so all other pods must stop.
 	Full bool
-	// SpareOthers lets unlisted pods keep running until assignments arrive without this flag. It does not apply to fenced pods.
+	// SpareOthers lets pods keep running even if they are not in the list. It does not apply to fenced pods. Its effect ends when
+	// assignments arrive without this flag.
 	SpareOthers bool
 	Assigned    []Assignment
 	Removed     []container.PodRef

@@ -114,7 +114,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 	return skipped, nil
 }
 
-// resource returns the value of a resourceFieldRef. If the reference does not name a container, the parameter own selects the container.
+// resource returns the value of a resourceFieldRef. The last argument is the default container name.
 func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)

@@ -16,8 +16,8 @@ import (
 // reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// containerConfig builds the runtime configuration of a container. The parameter img is nil if the container runs a host command.
-// The result skipped lists the envFrom keys that cannot be used as environment variables. Errors are shown to users.
+// containerConfig builds the runtime configuration of a container. The image is nil if the container runs a host command. The
+// second result lists the envFrom keys that cannot be used as environment variables. Errors are shown to users.
 func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {
@@ -278,9 +278,9 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	return &expanded
 }
 
-// LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the list base,
-// and resolves each fieldRef with the callback field. Variables that are reserved or cannot be resolved are omitted, and the
-// second result lists their names.
+// LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the base
+// environment. The callback resolves each fieldRef. Variables that are reserved or cannot be resolved are omitted, and the second
+// result lists their names.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

@@ -21,7 +21,8 @@ const (
 	logBytes = 4 << 10
 )
 
-// addDetailsLocked supplies the probe attempts and memory use that the state machine requested for termination records, and saves them.
+// addDetailsLocked answers the state machine's requests. It adds probe attempts or memory use to termination records, and saves
+// the records.
 func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {

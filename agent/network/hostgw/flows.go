@@ -31,8 +31,8 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// The flow does not go to a host port. If its target pod still exists, the flow belongs to a Service's node port and must be
-	// kept. Otherwise it is stale.
+	// The flow does not go to a current host port. If its target pod still exists, keep the flow, because it belongs to a
+	// Service's node port. If the pod is gone, the flow is stale.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 

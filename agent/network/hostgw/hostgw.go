@@ -40,8 +40,8 @@ const (
 	checkInterval, resyncInterval = 3 * time.Second, 30 * time.Second
 	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a whole burst of changes.
 	minPause = 200 * time.Millisecond
-	// maxRounds limits how often one call of reconcile plans and applies steps. Several rounds may be needed, because some steps
-	// are only possible after others.
+	// maxRounds limits the rounds in one call of reconcile. Each round plans and applies steps. Several rounds may be needed,
+	// because some steps depend on earlier ones.
 	maxRounds = 4
 
 	maxFile = 8 << 20
@@ -56,7 +56,8 @@ var ErrPortTaken = errors.New("host port is taken")
 type Config struct {
 	// ID is a stable identifier of the agent, such as its instance ID. The names of all kernel objects are derived from it.
 	ID string
-	// Node identifies the node across clusters. Objects that the same node created under another ID are removed.
+	// Node is an identifier of the node that is unique across clusters. If the ID field changes, Node is used to find and remove
+	// the old kernel objects.
 	Node string
 	// Path is the file in which the cluster's layout and the host ports persist across agent restarts.
 	Path string
@@ -96,7 +97,7 @@ type Network struct {
 	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel            *kernel
 	links             map[string]alias     // pods' links by name; nil before the first reconcile
-	unclaimed         map[string]time.Time // by link name, when the link's address was first found not to be allocated
+	unclaimed         map[string]time.Time // maps a link's name to the time when it became unclaimed; see trackUnclaimed
 	ports             []portMapping        // host ports at the last reconcile
 	stale             bool                 // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
@@ -300,7 +301,7 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	podIPs := n.addresses.Pods() // read under the lock, or the ports of a concurrently added pod would be dropped
+	podIPs := n.addresses.Pods() // needs the lock: an outdated list would drop the ports of a new pod
 	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
 	delete(next, uid)
 	for other, theirs := range next {
@@ -494,7 +495,7 @@ func (n *Network) reportProblems(text string) {
 	}
 }
 
-// Err returns network.ErrNoNetwork if the node has no pod CIDR, or the problems that the last reconcile found.
+// Err returns network.ErrNoNetwork if the node has no pod CIDR. Otherwise it returns the problems that the last reconcile found, or nil.
 func (n *Network) Err() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -519,7 +520,7 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	own := n.state.Cluster.Own
 	n.mu.Unlock()
 	for other, ip := range n.addresses.Pods() {
-		if ip == a.ip && other != ref.UID { // an adopted pod may have finished and released its address
+		if ip == a.ip && other != ref.UID { // the caller's pod may have finished, so its address may have been reused
 			return fmt.Errorf("attach pod %s: address %s now belongs to pod %s", ref.UID, a.ip, other)
 		}
 	}

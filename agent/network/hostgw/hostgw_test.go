@@ -177,8 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a concurrent pod start. The first time that Pods is called while the network's lock is free, Pods
-// runs the callback in the field other.
+// racingAddresses simulates a concurrent pod start. Its Pods method runs a callback once, at the first call that finds the
+// network unlocked.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network

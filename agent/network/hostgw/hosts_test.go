@@ -609,8 +609,8 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a function that checks that the sender's packets no longer reach the pod p. The function sends a packet and then
-// queries the pod directly. Because the pod replies in order, any reply to the first packet has been sent when the query returns.
+// misses returns a check that fails if the sender's packets still reach pod p. The check sends a packet, and then queries the pod
+// directly. The pod replies in order, so after the query it has also handled any earlier packet.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
@@ -994,7 +994,7 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 		}
 	}
 
-	// The pod CIDR of the deleted node now acts as an unrelated network that overlaps the cluster CIDR.
+	// Simulate an unrelated network that overlaps the cluster CIDR. The deleted node's pod plays a host in that network.
 	h.route("10.0.0.0/8", hosts[1].net.self.String())
 	must(t, reaches(h.namespace, server.ip+":8080", h.net.self.String()))
 	must(t, reaches(server.namespace, client.ip+":8080", server.ip))

@@ -50,7 +50,7 @@ type Port struct {
 
 // names identifies one agent's kernel objects, so that several agents can share a network namespace.
 type names struct {
-	// bridge and table are the names of the bridge and the nftables table. pods is the prefix of the pods' link names.
+	// These are the bridge's name, the name prefix of pod links, and the nftables table's name.
 	bridge, pods, table string
 	// metric is the metric of the agent's routes.
 	metric int
@@ -59,7 +59,6 @@ type names struct {
 	mac [6]byte
 }
 
-// namesOf derives the names from the id of an agent.
 func namesOf(id string) names {
 	sum := sha256.Sum256([]byte(id))
 	text := hex.EncodeToString(sum[:4])
@@ -96,8 +95,8 @@ func parseAlias(s string) (alias, bool) {
 	return a, err == nil && a.String() == s
 }
 
-// bridgeAlias is stored as the interface alias of a bridge. It identifies the agent and the node, so that a node can find the bridges of
-// its earlier agents.
+// bridgeAlias is stored as the interface alias of a bridge. It identifies the agent and the node. If the agent's ID changes, the
+// node uses the alias to find its old bridge.
 type bridgeAlias struct{ id, node string }
 
 // bridgeAliasOf returns the alias of an agent's bridge. The node's identifier is hashed to keep the alias short.
@@ -120,7 +119,7 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is the time since the agent noticed that the link's address is no longer allocated to its pod.
+	// unclaimed is how long the link has been unclaimed, which means that its pod no longer owns its address.
 	unclaimed time.Duration
 }
 
@@ -150,7 +149,7 @@ type portMapping struct {
 // rules is the desired content of the nftables table.
 type rules struct {
 	bridge string
-	// The field own is the node's pod CIDR, and the field all is the cluster CIDR.
+	// These are the node's pod CIDR and the cluster CIDR.
 	own, all netip.Prefix
 	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span
@@ -160,7 +159,8 @@ type rules struct {
 	attached []netip.Addr
 }
 
-// tags returns the comments of the table's rules, in order. A table with different comments is outdated or was modified.
+// tags returns the expected nftables comment of each rule, in order. If the kernel's table has other comments, it is outdated or
+// was modified.
 func (r *rules) tags() []string {
 	var out []string
 	for _, rule := range []string{
@@ -322,8 +322,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	return steps, problems
 }
 
-// planOldAgents returns steps that remove the networks which this node created with an earlier data directory. A network is only
-// removed when no pods are attached to its bridge.
+// planOldAgents returns steps that remove this node's old pod networks. An old network remains if the agent restarts with a new
+// data directory. It is removed only when no pods are attached to its bridge.
 func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		of, ok := parseBridgeAlias(l.alias)
@@ -364,7 +364,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 	var behind []string
 	for _, n := range w.cluster.Nodes {
 		if n.Address == w.self || s.local(n.Address) {
-			continue // another agent on this machine, whose bridge needs no route
+			continue // that node runs on this machine, so its pods are reachable without a route
 		}
 		if at, ok := s.overlap(n.Pods, ""); ok {
 			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s",
@@ -425,7 +425,7 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a network of this machine that overlaps the given network. The parameter except names a link to ignore.
+// overlap returns a network of this machine that overlaps the given network. It ignores the named link.
 func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
 		if a.link != except && a.net.Overlaps(net) {

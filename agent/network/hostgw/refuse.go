@@ -22,8 +22,8 @@ const attachedSet = "attached"
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
 var (
-	// The rule reset refuses TCP packets with a TCP reset, and the rule reject refuses any packet with an ICMP error. TCP has a
-	// separate rule because the kernel limits the rate of ICMP errors.
+	// The first rule refuses TCP packets with a TCP reset. The second refuses any packet with an ICMP error. TCP has a separate
+	// rule because the kernel limits the rate of ICMP errors.
 	reset  = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
 	reject = []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable}}
 	// toUnicast excludes broadcasts and the machine's own addresses.
@@ -33,8 +33,8 @@ var (
 	}
 )
 
-// toUnattached matches packets that go to unused addresses of the node's pod CIDR. The packets must also be routed to this
-// agent's bridge. Otherwise, a table that this agent leaves behind would block the pods of a later agent.
+// toUnattached matches packets for unused addresses in the node's pod CIDR, but only on this agent's bridge. The table may
+// outlive this agent, and must not block the pods on another agent's bridge.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
 	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),

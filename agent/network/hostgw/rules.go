@@ -112,7 +112,7 @@ func readTable(c *nft.Conn, name string) (*table, error) {
 	return out, nil
 }
 
-// chainsOf returns the table's chains in the order that rules.tags assumes.
+// chainsOf returns the table's chains. Their order must match the order in [rules.tags].
 func chainsOf(t *nftables.Table) []*nftables.Chain {
 	chain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
 		return &nftables.Chain{Table: t, Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: priority}
@@ -172,13 +172,15 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// Forward host ports to pods. In nft syntax: fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
 	add(chains[0], nft.ToThisNode, dnat)
-	// leaving matches pod traffic that goes to an address outside all nodes and their pod CIDRs. In nft syntax: ip saddr POD_CIDR
-	// ip daddr != @inside
+	// leaving matches pod traffic whose destination is not a node and is not in any node's pod CIDR. In nft syntax:
+	//
+	//	ip saddr POD_CIDR ip daddr != @inside
 	leaving := append(nft.InNet(nft.Source, own, expr.CmpOpEq), nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true})
-	// Refuse pod traffic to addresses in the cluster CIDR that no known node owns. This must happen before routing, because
-	// routing fails if there is no default route. Connections to Services skip this NAT chain, so they are not refused if their
-	// endpoint is on a node that has just joined.
+	// Refuse pod traffic if its destination is in the cluster CIDR but belongs to no known node. Do this before routing, which
+	// fails if there is no default route.
+	//
+	// Connections to Services skip this NAT chain. This rule therefore never refuses them, even if the endpoint's node is not known yet.
 	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpEq), toUnicast)
 	add(chains[0], toNoNode, reset)
 	add(chains[0], toNoNode, reject)

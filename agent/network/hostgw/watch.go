@@ -46,8 +46,8 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch receives netlink events until ctx is done. Events for pods' links and for nftables are only handled at the next periodic
-// check, because they are frequent. They occur whenever a pod starts or another program changes the firewall.
+// watch receives netlink events until ctx is done. Events about pod links and nftables are frequent, because every pod start and
+// firewall change causes them. These events wait for the next periodic check.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

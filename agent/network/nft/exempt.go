@@ -2,8 +2,8 @@ package nft
 
 import "sync"
 
-// Exempt counts nftables transactions that are known not to affect a certain table. The owner of that table does not need to
-// check it after such transactions. The zero value is ready to use. Exempt is safe for concurrent use.
+// Exempt counts nftables transactions that the Service proxy may ignore, because they do not affect its table. The zero value is
+// ready to use. Exempt is safe for concurrent use.
 type Exempt struct {
 	mu    sync.Mutex // keeps count consistent with the kernel's generation
 	count uint32

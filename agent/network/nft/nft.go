@@ -102,7 +102,7 @@ func DNAT(mapName string) []expr.Any {
 	}
 }
 
-// InNet compares the packet's Source or Destination with a network.
+// InNet matches packets whose Source or Destination address is in the network p. If op is CmpOpNeq, it matches addresses outside p.
 func InNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		Address(offset, Register),

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// numbered returns test Service number i, which has one TCP port and four endpoints on loopback. The parameter shift is added to
-// the endpoints' addresses, so consecutive values give Services that differ in one endpoint.
+// numbered returns test Service number i, which has one TCP port and four endpoints on loopback. Increasing the shift argument by
+// 1 replaces exactly one endpoint.
 func numbered(i, shift int) *spec.ServiceRoute {
 	var endpoints []*machine
 	for n := range 4 {

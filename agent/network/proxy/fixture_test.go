@@ -171,7 +171,7 @@ func (m *machine) ask(protocol, to string) answer {
 	return exchange(c)
 }
 
-// servers returns the servers that 60 new connections reach.
+// servers makes 60 new connections and returns the servers that answered.
 func (m *machine) servers(protocol, to string) []string {
 	m.t.Helper()
 	seen := map[string]bool{}

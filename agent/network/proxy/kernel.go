@@ -38,7 +38,8 @@ func (o owner) table() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
 }
 
-// socket returns the address of an abstract Unix socket. One of the cluster's agents binds it to show that the table is in use.
+// socket returns the address of an abstract Unix socket. One of the cluster's agents binds this address, so that other clusters
+// can see that the table is still in use.
 func (o owner) socket() *net.UnixAddr {
 	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
 }
@@ -203,8 +204,8 @@ func (k *kernel) commit(d delta) (err error) {
 	return k.tx.Flush()
 }
 
-// claim fails if the machine or another running cluster uses addresses in cidr. It removes overlapping routes and tables of
-// clusters that are no longer running.
+// claim checks that this cluster can use cidr. It fails if the machine or another running cluster uses addresses in that range.
+// If a stopped cluster used the range, claim removes that cluster's route and table.
 func (k *kernel) claim(cidr netip.Prefix) error {
 	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
 	for _, r := range routes {

@@ -17,8 +17,8 @@ import (
 var (
 	// anyClient is the placeholder address of a node port's default frontend.
 	anyClient = netip.IPv4Unspecified()
-	// externalClient is the placeholder address of a frontend that forwards only to endpoints on this node. If such a frontend
-	// exists, clients outside the node use it instead of the anyClient frontend.
+	// externalClient is the placeholder address of a node port's optional second frontend. That frontend serves external clients,
+	// and forwards only to endpoints on this node.
 	externalClient = anyClient.Next()
 )
 
@@ -77,7 +77,7 @@ type element struct{ set, key, value string }
 // delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.
 type delta map[element]int
 
-// count finds the set elements that are needed to forward frontend f to backend b, and adds n to their entries in d.
+// count updates d with the set elements that forward frontend f to backend b. Pass n = 1 to add the elements, or n = -1 to delete them.
 func (d delta) count(f frontend, b backend, n int) {
 	key := string(f.addr.AsSlice()) + string([]byte{f.protocol, 0, 0, 0}) + encodePort(f.port)
 	if f.addr == anyClient || f.addr == externalClient {

@@ -34,8 +34,8 @@ const (
 	// retryAfter is the pause after a failure. If agents share the table, it also gives this agent time to receive the updates
 	// that the others have already applied.
 	retryAfter = 100 * time.Millisecond
-	// maxFailures is how often audit may fail in a row before the proxy replaces the whole table. If the replacement also fails,
-	// the error is reported.
+	// maxFailures is the number of consecutive failed audits after which the proxy replaces the whole table. If the replacement
+	// also fails, the error is reported.
 	maxFailures = 3
 )
 
@@ -69,7 +69,7 @@ type Proxy struct {
 
 	// Only Run uses the remaining fields.
 	kernel    *kernel
-	presence  *net.UnixConn // bound to the address owner.socket; nil if another agent has bound it
+	presence  *net.UnixConn // shows other clusters that the table is in use; nil if another agent has the socket
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
@@ -127,8 +127,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 // idle reports whether the node needs no nftables table. A node without a pod network needs one only while a Service exists.
 func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
 
-// merge applies an update to the desired state and returns the changes to the table. The result sweep is true if the update may
-// have made conntrack entries or session affinity records stale.
+// merge applies an update to the desired state and returns the changes that the table needs. It also reports whether conntrack
+// entries or session affinity records may now be stale.
 func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	if u.Full {
 		p.cidr = u.CIDR
@@ -181,7 +181,7 @@ func (p *Proxy) applyPending() bool {
 	if p.idle() {
 		return !p.dirty
 	}
-	// If the table is shared or outdated, check its checksum first, because a failed transaction takes milliseconds.
+	// The commit is likely to fail if the table is shared or outdated. A failed commit takes milliseconds, so compare the checksum first.
 	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
 		return p.hasChecksum(p.sum)
 	}
@@ -273,7 +273,7 @@ func (p *Proxy) finish(err error) time.Duration {
 		if p.failures++; p.failures <= maxFailures {
 			return retryAfter
 		}
-		status, _, _ = strings.Cut(err.Error(), "\n") // keep only the first line, because there may be one error per message
+		status, _, _ = strings.Cut(err.Error(), "\n") // err may have a line for each netlink message, so keep only the first
 	}
 	if status != p.status {
 		p.status = status

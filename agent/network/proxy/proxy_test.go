@@ -255,7 +255,8 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 		t.Fatal("restarting a pod caused a check of the whole table")
 	}
 
-	// Attach the pod again, which changes no set element. The proxy must still notice the transaction of another program.
+	// Damage the table as another program would, and attach the same pod again. That Attach changes no set element, and must not
+	// hide the damage from the proxy.
 	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
 	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
 	c.n1.mustReach(web, c.c)
@@ -351,7 +352,7 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// The last of n endpoints can only be selected by rules that draw a random index with an upper bound of at least n.
+		// Each rule draws a random index below its bound. With n endpoints, a rule can select the last one only if bound >= n.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

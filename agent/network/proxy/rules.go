@@ -71,8 +71,8 @@ type chain struct {
 
 var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
-	// dialed loads the packet's destination address, protocol and port, which form a frontend's key. originallyDialed loads the
-	// values from before DNAT.
+	// These rules load a frontend's key: the packet's destination address, protocol and port. The second rule loads the values
+	// from before DNAT.
 	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
@@ -154,7 +154,7 @@ func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
 	}
-	return append(out, 1) // try twice, because a lookup can miss an element while a transaction replaces it
+	return append(out, 1) // repeat the last bound, because a lookup can miss an element that is being replaced
 }
 
 // remember returns the session affinity rules. They record which endpoint a client was sent to, or restart the timeout of that record.
