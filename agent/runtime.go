@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// This is the only file that knows the implementation of container.Runtime; lint enforces that.
+// findSupervisor determines the command line that starts a supervisor. It is in this file because a lint rule lets no other file
+// import the implementation of container.Runtime.
 
 func (a *Agent) findSupervisor(context.Context) (err error) {
 	a.supervisorArgv, a.supervisorNote, err = process.SupervisorArgv(a.dir.Path(), []string{a.cfg.Program, supervisor.Subcommand})

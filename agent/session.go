@@ -72,8 +72,7 @@ func (a *Agent) checkSession(context.Context) error {
 	}
 }
 
-// dialer connects to one of the coordinators in the list join. It keeps using the same coordinator until an attempt to open a
-// session fails.
+// dialer connects to one of the configured coordinators. It switches to the next coordinator only if a session cannot be opened.
 type dialer struct {
 	join        []string
 	ca          *x509.Certificate
@@ -91,13 +90,13 @@ func (d *dialer) beginSession() {
 	}
 }
 
-// dial opens a connection for a call that is not part of the session. It does not update the node's address from this connection,
-// because the session would not report the new address.
+// dial opens a connection for a call that is not part of the session. The connection's local address does not become the node's
+// address. Otherwise the node's address could change while the session still uses the old one.
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
 
 func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	to := d.join[int(d.current.Load())%len(d.join)]
-	// Build the TLS config each time, because the server name that identifies the agent changes with its certificate.
+	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
 	opts := append(session.DialOptions(len(d.join)), session.WithDialer(connected), grpc.WithTransportCredentials(creds))
 	return grpc.NewClient("passthrough:///"+to, opts...)

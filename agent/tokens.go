@@ -58,7 +58,7 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	if err == nil {
 		c.accepted.Add(key, time.Now())
 	} else if code := status.Code(err); known && (code == codes.Unavailable || code == codes.DeadlineExceeded) {
-		c.accepted.Add(key, reviewed) // keep the expired entry, so that the token's next review is not rate-limited
+		c.accepted.Add(key, reviewed) // keep the expired entry, so that the rate limit for unknown tokens does not apply
 	}
 	return err
 }

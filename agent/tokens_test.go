@@ -70,7 +70,8 @@ func TestKnownTokenRecoversFromAnOutageDuringAFlood(t *testing.T) {
 	})
 }
 
-// A token review must not change the node's address. Otherwise the agent would not notice that its session still uses the old address.
+// The agent opens a separate connection to validate a token. That connection must not change the node's address, because the
+// session would still use the old address.
 func TestTokenReviewDoesNotChangeTheNodeAddress(t *testing.T) {
 	c := serveJoins(t)
 	d := &dialer{join: []string{c.address}, ca: c.ca, certificate: &identity.Holder{}, connected: func(local netip.Addr) {

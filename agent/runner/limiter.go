@@ -17,7 +17,7 @@ type limiterState struct {
 	// releasedAt is the time at which the agent allowed one restart by itself, while it had no coordinator. It is zero if there
 	// is no such permission.
 	releasedAt time.Time
-	// sent is the last report that was sent, and sentRestart is the restart time in that report. Both are valid only if everSent is set.
+	// These fields record the last report that was sent, and its restart time. They are valid only if everSent is true.
 	sent        spec.RestartReport
 	sentRestart time.Time
 	everSent    bool
@@ -143,7 +143,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		pe.limiter.savedRestart = s.Last
 		r.saveLocked(pe)
 		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
-			pe.limiter.releasedAt = time.Time{} // the agent allowed only one restart, which has now happened
+			pe.limiter.releasedAt = time.Time{} // the agent's permission for one restart has been used
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
@@ -151,8 +151,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport returns the pod's restart report and the time of its last restart. The result changed is true if the report or
-// the time has changed since the last report was sent. The report's Ago field is left unset.
+// restartReport returns the pod's restart report and the time of its last restart. The third result is true if either value
+// differs from the last report that was sent. The report's Ago field is not set.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -162,8 +162,8 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts waits until some restart reports have changed, and returns those reports. If the argument all is true, it does not
-// wait, and returns the report of every pod whose restarts are limited. It fails only when ctx ends.
+// NextRestarts waits until some restart reports have changed, and returns those reports. With all=true, it immediately returns
+// the reports of all pods that use the restart limiter. It fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

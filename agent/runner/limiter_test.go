@@ -36,7 +36,7 @@ func (b *fixture) fail(uid string, fails bool) {
 	b.settle(10 * time.Millisecond)
 }
 
-// restartReports returns the restart reports, sorted by pod. If the argument all is false, it returns only the reports that have changed.
+// restartReports returns either all restart reports or only the changed ones, sorted by pod.
 func (b *fixture) restartReports(all bool) []spec.RestartReport {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), time.Millisecond)
@@ -138,7 +138,7 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 		starts(5, "no second pod is released")
 		b.settle(time.Minute)
 		starts(6, "the next is released 10 minutes later")
-		// The agent released only one restart, so the next restart of pod "b" is deferred again.
+		// The agent allowed only one restart. When pod "b" fails again, its restart is deferred.
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")

@@ -81,7 +81,7 @@ func startNode(t *testing.T, dir string) *node {
 	return n
 }
 
-// until polls the pod's status until the callback ok returns true.
+// until polls the pod's status until the callback returns true.
 func (n *node) until(t *testing.T, what string, ok func(spec.ReportedStatus, bool) bool) spec.ReportedStatus {
 	t.Helper()
 	deadline := time.Now().Add(15 * time.Second)

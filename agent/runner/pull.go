@@ -31,14 +31,13 @@ const (
 // runsImages reports whether this node supports container images. If it does not, every container runs a command from the host.
 func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
 
-// puller is one attempt to get a container's image.
+// puller contains the state of one image pull for a container.
 type puller struct {
 	r     *Runner
 	entry *podEntry
 	pod   *spec.Pod
 	sc    *spec.Container
-	// auth contains the pull secrets as they were when the attempt started. stored is true if the node already had the image at
-	// that time.
+	// These fields are a snapshot from the start of the pull: the pull secrets, and whether the node already had the image.
 	auth   []container.DockerConfig
 	stored bool
 }
@@ -46,7 +45,7 @@ type puller struct {
 // pullLocked starts a PullImage action. A pull has no time limit and does not count towards maxStarts.
 func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if cancel := pe.pulls[a.Container]; cancel != nil {
-		cancel() // the previous attempt may still be in awaitChange
+		cancel() // the previous pull may still be waiting in awaitChange
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
 	pe.pulls[a.Container] = cancel
@@ -65,8 +64,7 @@ func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	})
 }
 
-// update takes the runner's lock, calls the function change, and syncs the pod. It does nothing if the pod has been removed,
-// which can happen before a canceled pull returns.
+// update runs the callback under the runner's lock, and then syncs the pod. It does nothing if the pod was removed during the pull.
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
@@ -130,8 +128,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress shows the pull's progress in the container's waiting message, until the channel done is closed. It also records
-// an event for the 1st, 4th, 16th update and so on. It skips the other updates because a pod's events are rate-limited.
+// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. A pod's events
+// are rate-limited, so it records an event only for updates 1, 4, 16 and so on.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {

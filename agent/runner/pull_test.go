@@ -92,8 +92,8 @@ func (b *fixture) run(p *spec.Pod) {
 	b.fullSync(1, fast(p, 1))
 }
 
-// wantAfter waits for the duration d, and then compares the containers of pod "a" with the list want. The expected value of a
-// waiting container is the reason why it waits. For any other container, it is the image ID.
+// wantAfter waits for the duration d, and then checks the containers of pod "a". Pass one string per container: the reason if the
+// container is waiting, and otherwise its image ID.
 func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)

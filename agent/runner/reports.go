@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Reports is the queue of probe reports from the prober to the runner. It has its own lock, so the prober can report while the runner is
-// calling it.
+// Reports is a queue that passes probe reports from the prober to the runner. It has its own lock, so a report can be added even
+// while the runner holds its lock and calls the prober.
 type Reports struct {
 	added chan struct{}
 

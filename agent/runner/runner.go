@@ -27,7 +27,7 @@ type Runner struct {
 	listNow       chan struct{} // makes listLoop list the runtime's pods immediately
 	wake          chan struct{} // makes Run recompute its timer
 	statusReady   chan struct{} // wakes the method Next
-	reopen        chan struct{} // notified when a fenced pod needs a new session to restart
+	reopen        chan struct{} // requests a new session, so that pods with an expired lease can restart
 	restartsReady chan struct{} // wakes NextRestarts
 	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
@@ -40,7 +40,7 @@ type Runner struct {
 	pods map[container.PodRef]*podEntry
 	// session is the number of the newest session that has sent assignments.
 	session int64
-	// listing is the sequence number of the latest call to Runtime.List. complete becomes true when such a call has returned all pods.
+	// These fields track the calls to Runtime.List: the sequence number of the latest call, and whether any call has returned all pods.
 	listing     uint64
 	complete    bool
 	diskFailed  bool
@@ -64,12 +64,12 @@ type podEntry struct {
 	stopReason string
 	// removed means that the pod is no longer assigned. The entry is deleted after the pod has stopped.
 	removed bool
-	// spared means that the pod is not assigned but may keep running; see Assignments.SpareOthers.
+	// spared is true if the pod may keep running although it is not assigned. See Assignments.SpareOthers.
 	spared bool
 
 	seen pod.Observed
 	// minListing is the sequence number of the first Runtime.List call that will show the effect of the pod's last action. Until
-	// that call returns, stale is true and the field seen must not be used.
+	// that call returns, the entry is stale, and podEntry.seen must not be used.
 	minListing uint64
 	stale      bool
 
@@ -94,7 +94,7 @@ type podEntry struct {
 	nextCostCheck time.Time
 	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
-	// links are the Service environment variables from the last start of a container.
+	// links contains the environment variables for Services, as they were when a container last started.
 	links []string
 	// pulls maps each container to the function that cancels its latest pull. images maps each container to the result of that pull.
 	pulls  map[string]context.CancelFunc
@@ -329,8 +329,8 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether the binding pe is older than the binding next, and has the same pod UID or name. The older binding
-// must stop before the newer binding can start.
+// precedes reports whether pe must stop before the other binding can start. That is the case if pe is older, and both have the
+// same pod UID or name.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }

@@ -430,7 +430,7 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 		b := newFixture(t)
 		b.listTakes = 700 * time.Millisecond
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
-			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // the start finishes during a listing
+			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // the container finishes starting during a List call
 		}
 		b.start()
 		b.settle(1900 * time.Millisecond) // a List call that does not include the pod is now in progress
@@ -439,7 +439,7 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 		if s := b.mustStatus("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
-		b.fullSync(1) // remove the pod during a List call that still includes it
+		b.fullSync(1) // remove the pod while a List call is in progress
 		b.settle(10 * time.Second)
 		if n := b.calls("RemovePod"); n != 1 {
 			t.Errorf("removed %d times", n)

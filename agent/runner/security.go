@@ -116,8 +116,8 @@ type identity struct {
 	id    int64
 }
 
-// refuseOwners fails if the given user or any of the given groups owns one of muster's directories. It also fails if they own the
-// admin credentials in such a directory. ID 0 is checked elsewhere.
+// refuseOwners rejects a user or group that owns one of muster's directories, or the admin credentials inside one. Root (ID 0) is
+// checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {

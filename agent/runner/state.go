@@ -47,8 +47,7 @@ func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write stores a record atomically. For some records, a loss in a power failure could make the pod run a second time. write
-// flushes those records to disk with fsync.
+// write stores a record atomically. If the pod must not run again, write also calls fsync, so that the record survives a power failure.
 func (r *Runner) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
@@ -200,11 +199,11 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	}
 }
 
-// erase deletes the state file of a pod that was stopped before it ever ran, and reports whether the file is gone. It is used if
-// the disk is too full to record that the pod has stopped. Deleting the file does not let the pod start. Without the file, the
-// agent follows the assignment, which still asks for the pod to stop.
+// erase deletes a pod's state file, and reports whether the file is gone. It is used when a pod is stopped before it ever ran,
+// and the disk is too full to record the stop. This is safe because a restarted agent follows the assignment, which still says
+// that the pod must stop.
 func (r *Runner) erase(ref container.PodRef) bool {
-	_ = atomicfile.Remove(r.statePath(ref)) // fails on a read-only disk even if the file does not exist
+	_ = atomicfile.Remove(r.statePath(ref)) // ignore the error: on a read-only disk, it occurs even for a missing file
 	_, err := os.Lstat(r.statePath(ref))
 	return errors.Is(err, fs.ErrNotExist)
 }
@@ -235,7 +234,7 @@ func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 // durableLocked takes the steps that must wait until rec is on disk: releasing resources and reporting that the pod has stopped.
 func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	if rec.Checkpoint.Status.Phase.Final() {
-		r.releaseAddressLocked(pe) // the sandbox remains only for its logs
+		r.releaseAddressLocked(pe) // a finished pod is kept only for its logs, and needs no address
 	}
 	if rec.Checkpoint.Stopped && !pe.durable {
 		pe.durable = true
@@ -250,7 +249,7 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 // unlinkLocked deletes the state file of a pod whose entry has been removed from r.pods.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		return // either saveLocked deletes the file after its write, or a new entry uses the file
+		return // saveLocked will delete the file when its write ends, unless a new entry now owns the file
 	}
 	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
 		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)

@@ -29,9 +29,9 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of every local pod, and empties the status queue that [Runner.Next] reads. The result complete is true
-// if the runtime has listed all its pods, which proves that no other pod runs on the node. The method waits up to firstListWait
-// for such a list.
+// All returns the status of every local pod, and empties the status queue that [Runner.Next] reads. It first waits up to
+// firstListWait for the runtime to list all its pods. The second result reports whether the runtime has done so. If it is false,
+// the node may run pods that are missing from the statuses.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -93,7 +93,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
-		if r.pods[pe.ref] != pe && !pe.durable { // skip a deleted entry, unless it must still report its stop
+		if r.pods[pe.ref] != pe && !pe.durable { // skip a deleted entry, unless it has a final status to report
 			continue
 		}
 		pe.unacked++
@@ -106,8 +106,9 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked handles the coordinator's reply to statuses. committed lists the bindings whose status was stored. notYours lists
-// bindings that do not belong to this node. Their pods are stopped, unless Assignments.SpareOthers applies.
+// Acked handles the coordinator's reply to a status report. The first list contains the bindings whose status was stored. The
+// second contains bindings that do not belong to this node. The runner stops the pods in the second list, unless
+// Assignments.SpareOthers applies.
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

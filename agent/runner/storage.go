@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// storageUser is a snapshot of a pod whose disk use is measured.
+// storageUser is a snapshot of a pod, taken to measure the pod's disk usage.
 type storageUser struct {
 	ref       container.PodRef
 	spec      *spec.PodSpec

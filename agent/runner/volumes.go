@@ -36,7 +36,7 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 }
 
 // mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
-// type. The argument mapped is true if the container runs in the pod's user namespace.
+// type. Pass mapped=true if the container runs in the pod's user namespace.
 func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
@@ -83,8 +83,8 @@ func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, er
 	return os.OpenFile(name, flag, perm)
 }
 
-// hostPath checks or creates a hostPath volume. Its second result is the allowed directory that contains the path. The mount must
-// stay inside that directory. The result is "" if any path is allowed.
+// hostPath checks or creates a hostPath volume. The second result is the --host-path-allow directory that contains the volume, or
+// "" if the node allows all paths. The mount must stay inside that directory.
 func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
 		return "", "", errors.New("must be an absolute path without . and ..")
@@ -117,7 +117,7 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 	return path, within, err
 }
 
-// allowed returns the outermost --host-path-allow directory that contains path, and the path relative to it.
+// allowed returns the outermost --host-path-allow directory that contains the path. It also returns the path relative to that directory.
 func (r *Runner) allowed(path string) (within, name string) {
 	for _, dir := range AllowedHostPaths(r.cfg.HostPathAllow) {
 		rel, err := filepath.Rel(dir, path)

@@ -34,7 +34,7 @@ func WithDialer(connected func(local netip.Addr)) grpc.DialOption {
 	})
 }
 
-// DialOptions returns the options for a session's connection, except credentials. coordinators is the number of known coordinators.
+// DialOptions returns the options for a session's connection, except credentials. The argument is the number of known coordinators.
 func DialOptions(coordinators int) []grpc.DialOption {
 	handshake := handshakeTimeout
 	if coordinators == 1 {

@@ -77,7 +77,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
-			go o.serveRequest(ctx, m.Ask) // the coordinator limits concurrent requests, and they end with the session
+			go o.serveRequest(ctx, m.Ask) // no limit is needed here, because the coordinator limits concurrent requests
 		}
 	}
 }

@@ -107,7 +107,7 @@ func (o *connection) reportEvents(ctx context.Context) error {
 	}
 }
 
-// Usage is the part of usage.Meter that a session uses.
+// Usage contains the methods of usage.Meter that a session calls.
 type Usage interface {
 	Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error)
 }

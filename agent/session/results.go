@@ -69,7 +69,7 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 	all := states()
 	r.mu.Lock()
 	for _, s := range all {
-		if _, since := r.verdicts[s.ID]; !since { // a state that was queued during states() is newer
+		if _, since := r.verdicts[s.ID]; !since { // do not overwrite a newer state that was queued concurrently
 			r.verdicts[s.ID] = s
 		}
 	}
@@ -84,9 +84,8 @@ func (r *Results) queued() int {
 	return len(r.attempts)
 }
 
-// batch moves the queued probe attempts into a message. If the argument verdicts is true, it also moves the queued verdicts. It
-// returns nil if there is nothing to send. If a probe is missing from o.handles, its pod is no longer assigned, and its results
-// are dropped.
+// batch moves the queued probe attempts into a message. If the argument is true, it also moves the queued verdicts. It drops the
+// results of pods that are no longer assigned, and returns nil if there is nothing to send.
 func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -45,11 +45,13 @@ const (
 	welcomeTimeout, fullSyncTimeout = time.Minute, 15 * time.Second
 	// minRetry and maxRetry limit the back-off between attempts to open a session.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
-	// stableAfter is how long a session must last to reset the back-off. Each new session costs a disk sync and a write to the store.
+	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
+	// costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
-	// refusedRetry limits the back-off after a temporary refusal.
+	// refusedRetry is the longest back-off after a coordinator has temporarily refused a session.
 	refusedRetry = 500 * time.Millisecond
-	// restartTime is how soon a stopping agent promises to be back. The coordinator leaves its pods in place for that long.
+	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
+	// during this time.
 	restartTime = 30 * time.Second
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
@@ -113,7 +115,7 @@ type Config struct {
 	NodeInfo func() spec.NodeInfo
 	// NodeInfoChanged is notified when the result of NodeInfo changes. It may be nil.
 	NodeInfoChanged <-chan struct{}
-	// AddressLost is notified when the machine loses the node's address, which ends the session. It may be nil.
+	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
 	AddressLost <-chan struct{}
 	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
@@ -374,7 +376,7 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 	return g.Wait()
 }
 
-// bye announces that the agent is stopping and expects to return. It waits up to 1.5 s for delivery.
+// bye tells the coordinator that the agent is stopping and expects to restart soon. It waits up to 1.5 s for the message to be delivered.
 func (o *connection) bye() {
 	done := make(chan struct{})
 	go func() {
@@ -435,7 +437,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			}
 			o.deps.Lease.Sent(o.number, n)
 			if stream.Send(m) != nil {
-				<-ctx.Done() // the receiving goroutine returns the real error
+				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
 				return ctx.Err()
 			}
 			select {

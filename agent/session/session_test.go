@@ -91,8 +91,7 @@ type world struct {
 	attempts chan spec.ProbeAttempt
 	// unfollowed is closed when Follow returns.
 	unfollowed chan struct{}
-	// permits records the restart permits that were received. NextRestarts first returns allReports, and then reads from the
-	// channel restarts.
+	// permits records the restart permits that the agent has received.
 	permits    [][]spec.RestartPermit
 	allReports []spec.RestartReport
 	restarts   chan []spec.RestartReport

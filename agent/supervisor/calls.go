@@ -14,7 +14,8 @@ import (
 // program has a single thread only after a fork, and syscall.ForkExec has no hook for making calls at that point.
 type syscallList struct {
 	calls []plannedSyscall
-	// memory keeps pointer arguments alive on the heap, where the garbage collector does not move them.
+	// memory references the data that the calls' arguments point to. This keeps the data on the heap, where it is neither freed
+	// nor moved.
 	memory []unsafe.Pointer
 }
 
@@ -22,13 +23,13 @@ type plannedSyscall struct {
 	op   string
 	trap uintptr
 	args [5]uintptr
-	// tolerate is an errno that counts as success. If the field condition is true and this call fails, the child skips the next
-	// call and continues.
+	// These fields control what happens if the call fails. The tolerated errno counts as success. If the call is marked as a
+	// condition, a failure only skips the next call.
 	tolerate  syscall.Errno
 	condition bool
 }
 
-// failTrap is a pseudo system call number that always fails.
+// failTrap is used in place of a system call number. A call with this number always fails.
 const failTrap = ^uintptr(0)
 
 // The kernel's signal set has one bit for each of 64 signals.

@@ -120,9 +120,9 @@ func (c *Client) Remove(ctx context.Context) error {
 	return err
 }
 
-// Watch passes the pod's current state to the callback, and calls it again after every change. It returns when ctx is done or the
-// connection closes. Older supervisors send an empty state in which the field Changes is 0. In that case, the caller must get the
-// state from [Client.State].
+// Watch calls the callback with the pod's current state, and again after every change. It returns when ctx is done or the
+// connection closes. Older supervisors send only an empty State, with Changes == 0. The caller must then fetch the state with
+// [Client.State].
 func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {

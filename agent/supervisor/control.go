@@ -14,11 +14,11 @@ import (
 // setup process, the init and the exec server. The type is the packet's first byte. The init and the exec server run inside the
 // container, so their packets are untrusted.
 const (
-	ctlForked  = 'F' // from the init: the parent death signal is set
+	ctlForked  = 'F' // from the init: it is ready and waits for ctlGo
 	ctlGo      = 'G' // to the init: start the command
 	ctlMain    = 'M' // from the command's process just before exec, to report its PID
-	ctlStarted = 'S' // from the setup: the command is running
-	ctlRefused = 'R' // from the setup: the start failed; the error message follows
+	ctlStarted = 'S' // from the setup process: the command is running
+	ctlRefused = 'R' // from the setup process: the start failed; the error message follows
 	ctlConn    = 'C' // to the exec server: serve the attached connection
 	ctlExited  = 'X' // from the init: the command exited; see exitPacket
 	maxCtl     = 1 << 10
@@ -90,8 +90,8 @@ func sendControl(kind byte, text string) {
 type controlPacket struct {
 	kind byte
 	body []byte
-	// If the socket has the option SO_PASSCRED, the field sender is the PID of the sending process. On other sockets, fd is the
-	// file descriptor that came with the packet, or -1.
+	// At most one of these fields is valid. A socket with SO_PASSCRED receives the sender's PID. Other sockets can receive a file
+	// descriptor. fd is -1 if none was received.
 	fd, sender int
 }
 

@@ -57,7 +57,7 @@ func runExecServer() int {
 	// Without a PID namespace, the kernel does not kill the container's processes, so kill them here. Kill the init last. While
 	// the init exists, it adopts orphaned processes, so they can be found among its descendants.
 	init := os.Getppid()
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // the group differs if the init has exited
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // check that the parent is still the init
 		unix.Kill(init, unix.SIGSTOP)
 		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
 		unix.Kill(init, unix.SIGKILL)
@@ -265,7 +265,7 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		// stalled after that poll, while the command exited in time.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
-			go syscall.Wait4(run.pid, nil, 0, nil) // can block if the command is in uninterruptible I/O
+			go syscall.Wait4(run.pid, nil, 0, nil) // reap in the background, because the command may be stuck in uninterruptible I/O
 			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
 		for i, c := range run.outputs {
@@ -337,7 +337,7 @@ func mergeEnv(base, extra []string) []string {
 	return out
 }
 
-// capture is a pipe that saves the beginning of a command's output and discards the rest. The field limit is the number of bytes to save.
+// capture is a pipe for a command's output. It saves the output up to a size limit in bytes, and discards the rest.
 type capture struct {
 	r, w  int
 	limit int

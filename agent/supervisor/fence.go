@@ -112,5 +112,5 @@ func (f *podFence) run() {
 	for _, in := range all {
 		in.term()
 	}
-	atomicfile.Write(FencedFile, nil, 0o600) // may fail, since the fence page also shows the agent that the lease expired
+	atomicfile.Write(FencedFile, nil, 0o600) // errors are ignored, because the agent also sees the expiry in the fence page
 }

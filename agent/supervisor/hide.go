@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountInfo is one line of /proc/self/mountinfo. The field point is the mount point. The field root is the directory of the file
-// system that is mounted there.
+// mountInfo is one line of /proc/self/mountinfo. It records which directory (root) of which file system (device) is mounted where
+// (point).
 type mountInfo struct {
 	id          uint64
 	device      string
@@ -40,8 +40,8 @@ func mountTable() ([]mountInfo, error) {
 	return all, nil
 }
 
-// location identifies a file in two ways. The field path is its path in this mount namespace. The fields device and root are its
-// file system and its path within that file system.
+// location identifies a file in two ways: by its path in this mount namespace, and by its file system (device) and its path
+// inside that file system (root).
 type location struct {
 	device, root string
 	path         string
@@ -71,8 +71,8 @@ func within(path, dir string) bool {
 // hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data is true for the path of each hidden directory that is a muster data directory. If a part of a data directory is
-	// bind-mounted elsewhere, that mount is hidden too. The pod's own directory is an exception.
+	// data marks which of the hidden directories are muster data directories, by path. Bind mounts of their subdirectories are
+	// hidden too, except for the pod's own directory.
 	data map[string]bool
 	pod  location
 }
@@ -121,7 +121,7 @@ func (h *hider) outermost(pods string) string {
 }
 
 // hideInVolumes masks the hidden directories inside volumes that come from the host. To do so, it temporarily mounts the volumes
-// below the directory scratch. It cannot trust the final mount points, because the image and the pod's other containers control
+// in the scratch directory. It cannot trust the final mount points, because the image and the pod's other containers control
 // those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
@@ -153,7 +153,7 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide masks every path through which a hidden directory is visible. It only considers mounts at or below the directory top.
+// hide masks every path through which a hidden directory is visible. It only considers mounts at or below the given directory.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil

@@ -19,14 +19,14 @@ import (
 // It is started when a container starts and no holder is running.
 type holder struct {
 	pid          int // 0 if not running; guarded by pod.mu
-	lifeline     int // write end of a pipe; the holder exits when it is closed
+	lifeline     int // write end of a pipe; closing it makes the holder exit
 	podNS        int // descriptor of the pod's PID namespace
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// fork calls the function start, which creates a process, and makes that process a member of the pod's PID namespace. It must run
-// on the main thread. Afterwards it switches the thread back to the supervisor's PID namespace, because otherwise the kernel
-// would not let the thread create new threads.
+// fork runs a callback that creates a process, and ensures that the process starts in the pod's PID namespace. It must be called
+// on the main thread. Afterwards, fork switches that thread back to the supervisor's PID namespace. Otherwise the thread could
+// not create new threads.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -38,7 +38,7 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		unix.Kill(os.Getpid(), unix.SIGKILL) // without the switch back, the Go runtime cannot create threads
+		unix.Kill(os.Getpid(), unix.SIGKILL) // the supervisor cannot continue, because this thread can no longer create threads
 	}
 	return pid, err
 }

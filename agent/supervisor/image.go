@@ -16,7 +16,8 @@ import (
 // noExecFlags are the mount flags for a file system without executables or devices.
 const noExecFlags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 
-// The devices of a container are those of the OCI runtime specification. The protected paths are Kubernetes' defaults.
+// These lists define a container's devices and its protected paths. The devices come from the OCI runtime specification. The
+// read-only and masked paths are Kubernetes' defaults.
 var (
 	devices      = []string{"null", "zero", "full", "random", "urandom", "tty"}
 	readOnlyProc = []string{"bus", "fs", "irq", "sys", "sysrq-trigger"}
@@ -60,13 +61,16 @@ func imageMounts(c *initConfig) error {
 	if err := reopenStdin(); err != nil {
 		return err
 	}
-	// The container's own /proc is later mounted on top. In a user namespace, the kernel allows that only if a /proc is already visible.
+	// Mount the host's /proc. The container's own /proc will cover it later. In a user namespace, the kernel allows a new /proc
+	// mount only if another one is already visible.
 	return attachTree(proc, "/proc")
 }
 
-// reopenStdin reopens stdin from the container's /dev/null. Otherwise the container's root user could change the owner and mode
-// of the host's /dev/null through /dev/stdin. reopenStdin fails if a volume has replaced /dev/null. This check also protects
-// /proc, where /dev/null is used to mask files.
+// reopenStdin reopens stdin from the container's /dev/null. The original stdin is the host's /dev/null, and the container's root
+// user could change its owner and mode through /dev/stdin.
+//
+// reopenStdin fails if a volume has replaced /dev/null. The masking of files in /proc relies on this check too, because it mounts
+// /dev/null over them.
 func reopenStdin() error {
 	var st unix.Stat_t
 	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
@@ -97,8 +101,8 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount creates a writable layer in dir, which is the directory of the container instance. It then mounts the overlay on dir and
-// makes dir the working directory. The argument users is the file descriptor of the user namespace for Image.Users.
+// mount mounts the image as an overlay on dir, the directory of the container instance. It creates the writable layer in dir, and
+// makes the new mount the working directory. The last argument is a descriptor of the user namespace for Image.Users.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -200,7 +204,7 @@ func (c *initConfig) mountDev() error {
 }
 
 func (c *initConfig) mountSys() error {
-	if c.isolation == IsolationUser { // only the owner of the network namespace may mount a sysfs
+	if c.isolation == IsolationUser { // this mode may not mount a new sysfs, so reuse the host's /sys
 		sys, err := readOnlyTree("/sys")
 		if err != nil {
 			return err
@@ -248,7 +252,7 @@ func (c *initConfig) volumeMounts(mounts []openMount) error {
 	}
 	for _, dir := range c.Image.Volumes {
 		err := makePath(dir, true, maxLinks)
-		if err == nil && c.ReadOnlyRoot { // a separate bind mount stays writable
+		if err == nil && c.ReadOnlyRoot { // mount dir on itself, so that it stays writable
 			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
 		}
 		if err != nil {
@@ -293,7 +297,7 @@ func makePath(path string, isDir bool, links int) error {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	// The path is not cleaned, since ".." after a link is the parent of the link's target.
+	// Do not use filepath.Clean. It would remove "link/..", which really means the parent of the link's target.
 	path = strings.TrimRight(path, "/")
 	parent, _ := filepath.Split(path)
 	err := createEmpty(path, isDir)

@@ -23,7 +23,7 @@ import (
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// confine lists the system calls that the init makes before it forks. The field command lists the calls that the init's child makes.
+	// These are the system calls of two processes. The init runs the first list before it forks. Its child runs the second list.
 	confine, command syscallList
 	// commandIsInit swaps the roles of the init and its child after the fork. If it is true, PID 1 executes the command, and the
 	// child only starts the exec server.
@@ -57,8 +57,8 @@ type exitPacket struct {
 	status uint32
 }
 
-// newInitState allocates the init's state in a new memory mapping. The argument maps is the content of /proc/self/maps. It must
-// have been read before this call. Otherwise it would list the new mapping, and the init would discard its own state.
+// newInitState allocates the init's state in a new memory mapping. The last argument is the content of /proc/self/maps, read
+// before this call. The init discards the memory that is listed there, so the list must not include the new mapping.
 func newInitState(server *program, maps string) (*initState, error) {
 	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
@@ -86,16 +86,16 @@ func newInitState(server *program, maps string) (*initState, error) {
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
 	ranges := anonymousRanges(maps)
-	if !isDynamic(maps) { // with glibc, these mappings contain thread data that the kernel writes to
+	if !isDynamic(maps) { // a build with glibc must keep these ranges, because the kernel writes thread data to them
 		ranges = excludeFromFork(ranges, address(server))
 	}
 	copy(s.garbage[:], ranges)
 	return s, nil
 }
 
-// excludeFromFork prevents the init from inheriting the address ranges that lie far above the Go heap. It returns the remaining
-// ranges. The excluded ranges contain the allocator's metadata, and their sparse page tables are slow to copy. The argument heap
-// is any address in the Go heap.
+// excludeFromFork prevents the init from inheriting the address ranges that lie far above the Go heap, and returns the remaining
+// ranges. The excluded ranges contain the allocator's metadata, and would make the fork slow. The last argument is any address in
+// the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {

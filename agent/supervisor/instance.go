@@ -33,16 +33,16 @@ type instance struct {
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// unreaped counts the setup and init processes that have not been reaped yet. The field streams counts the goroutines that
-	// read the output pipes.
+	// The first group waits until the setup and init processes are reaped. The second waits for the goroutines that read the
+	// output pipes.
 	unreaped, streams sync.WaitGroup
 	pipes             [2]*os.File
 	stopSignal        syscall.Signal
 
 	// The remaining fields are guarded by pod.mu.
 	//
-	// The field starting is true until the command runs. During that time, the pod's state shows the container's previous
-	// instance, if there is one.
+	// An instance is starting until its command runs. During that time, the pod's state shows the container's previous instance,
+	// if there is one.
 	starting       bool
 	previous       *instance
 	setup          int // PID of the setup process; also the init's session ID and process group ID
@@ -146,7 +146,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	forked := make(chan error)
 	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
 	err = <-forked
-	closeOpened() // otherwise the pipes and the control socket would not reach EOF when the container exits
+	closeOpened() // close our copies of the child's descriptors, so that we read EOF when the container exits
 	if err != nil {
 		in.closePipes()
 		in.ctl.Close()
@@ -178,9 +178,9 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Set a large timer slack, which lets the kernel delay wakeups. Go's sysmon thread otherwise wakes every 20 µs while the
-	// process is busy. The slack halves the CPU time that the exec server needs per exec. The container's own commands use
-	// p.slack instead.
+	// Set a large timer slack, which lets the kernel delay wakeups. The exec server inherits this setting, which halves its CPU
+	// time per exec. Without it, the Go runtime's monitor thread wakes every 20 µs while the process is busy. The container's own
+	// commands use p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
@@ -212,7 +212,7 @@ func (in *instance) admit(pid int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
-		return nil // the init was already reaped, and the setup reports the error
+		return nil // the init has already exited, and the setup process will report the error
 	}
 	in.pid, p.children[pid] = pid, in
 	in.unreaped.Add(1)
@@ -224,7 +224,7 @@ func (in *instance) admit(pid int) error {
 	return err
 }
 
-// listen handles the control packets from the setup and the init.
+// listen handles the control packets from the setup process and the init.
 func (in *instance) listen() {
 	p := in.pod
 	conn, err := in.ctl.SyscallConn()
@@ -364,7 +364,7 @@ func (in *instance) termLocked() {
 			return
 		}
 	}
-	unix.Kill(in.pid, in.stopSignal) // the command is PID 1 or has exited
+	unix.Kill(in.pid, in.stopSignal) // signal PID 1 instead: either it is the command, or the command has exited
 }
 
 // kill kills the container's init. If the container has its own PID namespace, the kernel then kills its other processes.

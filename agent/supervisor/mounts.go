@@ -51,7 +51,7 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // the pods directory may be below /tmp, where the next mount hides it
+		scratch = privateTmp // use the private /tmp, because it may cover the pods directory
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
@@ -111,7 +111,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	}
 	switch {
 	case m.HostPath && c.mapped():
-		// File systems such as NFS do not support ID-mapped mounts. Files on them get the host's IDs.
+		// Some file systems, such as NFS, do not support ID-mapped mounts. They are mounted without the mapping.
 		if err = mapIDs(fd, hostPathUsersFD); errors.Is(err, unix.EINVAL) {
 			err = nil
 		}
@@ -192,8 +192,8 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
 // resolveTarget resolves the symlinks in a mount target. It ignores symlinks below the target of another mount, because that
-// mount will hide them. The path must be clean, as by filepath.Clean. The results for the path and its parents are added to the
-// map cache, which must already contain "/".
+// mount will hide them. The path must be clean (see filepath.Clean). The results for the path and its parents are cached. The
+// cache must already contain "/".
 func resolveTarget(path string, all []Mount, cache map[string]string) string {
 	if resolved, ok := cache[path]; ok {
 		return resolved
@@ -408,10 +408,10 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 const hostDevices = ".host"
 
 // shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a
-// bind mount for each entry of dir. It is assembled in the directory scratch and then moved into place.
+// bind mount for each entry of dir. It is assembled in the scratch directory and then moved into place.
 func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	if _, done := shadows[st.Dev]; done {
-		return nil // dir is already part of such a copy
+		return nil // dir is already inside a writable copy
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {

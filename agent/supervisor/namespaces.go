@@ -41,8 +41,8 @@ func enterNamespaces(rec *PodRecord) error {
 }
 
 // allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ICMP echo sockets, as
-// containerd 2 does. The root user of a user namespace needs this too. If the agent itself runs in a container and cannot write
-// the sysctls, the kernel's defaults stay.
+// containerd 2 does. Without it, even root could not do so from a user namespace. Read-only sysctls are not an error, because the
+// agent itself may run in a container.
 func allowLowPortsAndPing() error {
 	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
 		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)

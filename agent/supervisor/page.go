@@ -33,8 +33,8 @@ type MappedPage struct {
 	ino   uint64
 }
 
-// These constants describe a slot, which is one pod's part of the fence page. The unit is 64-bit words. Slot 0 is reserved for a
-// hash of the boot ID.
+// These constants describe the layout of a slot in 64-bit words. A slot is one pod's part of the fence page. Slot 0 is reserved
+// for a hash of the boot ID.
 const (
 	slotWords    = 8
 	wordEpoch    = 0
@@ -125,8 +125,8 @@ func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest deadline anywhere in the page. It considers both the deadlines that the agent has granted and those
-// for which supervisors have set their kill timers. It includes pods that the agent does not know.
+// Latest returns the latest deadline of all slots, including the slots of pods that the agent does not know. It checks two values
+// per slot: the deadline that the agent has granted, and the deadline of the supervisor's kill timer.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -140,7 +140,7 @@ func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }
 
-// Expired reports whether the slot belongs to the given epoch, and the time of its supervisor's kill timer has been reached.
+// Expired reports whether the kill timer of the given slot has expired. It returns false if the slot belongs to another epoch.
 func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	armed := p.Armed(slot)
 	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && Boottime() >= armed-fence.KillLead

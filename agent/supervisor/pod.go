@@ -40,8 +40,8 @@ type pod struct {
 	dir   string
 	rec   PodRecord
 	fence *podFence // nil for a pod that is not fenced
-	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. The
-	// kernel sends a child its parent death signal as soon as the thread that forked it exits.
+	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. If
+	// the forking thread exited, the kernel would send the child its parent death signal (PR_SET_PDEATHSIG).
 	forks chan func()
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
@@ -164,7 +164,7 @@ func (p *pod) reap() {
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
-		p.mu.Lock() // hold the lock, so that p.children never contains a PID that was reused
+		p.mu.Lock() // reap under the lock, so that p.children never shows a PID that another process has reused
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
 		if err != nil || pid <= 0 {
 			p.mu.Unlock()
@@ -182,7 +182,7 @@ func (p *pod) reap() {
 					in.status = statusOf(ws, &ru)
 				}
 			}
-			defer in.unreaped.Done() // deferred, so that the orphans are killed first
+			defer in.unreaped.Done() // Done must run after the orphans are killed below
 		}
 		p.mu.Unlock()
 	}
@@ -198,8 +198,8 @@ func (p *pod) orphans() iter.Seq[int] {
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// If there is no holder, its PID is 0, which must not be added to the set. Every process whose parent is in another PID
-	// namespace has the parent PID 0.
+	// Add the holder only if it exists. Otherwise its PID is 0, which would match unrelated processes: a parent in another PID
+	// namespace also appears as PID 0.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
@@ -486,7 +486,7 @@ func (p *pod) find(body []byte) (in *instance, req instanceRequest, err error) {
 	return in, req, nil
 }
 
-// stop handles a reqStop request. If several requests stop the same instance, it is killed when the first of their grace periods ends.
+// stop handles a reqStop request. If there are several requests for the same instance, the grace period that ends first applies.
 func (p *pod) stop(b []byte) error {
 	in, req, err := p.find(b)
 	if err != nil {

@@ -85,7 +85,8 @@ func parseStat(b []byte) (Stat, error) {
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		// The kernel sets startcode last during an exec. Until then the environment may appear empty.
+		// The environment may appear empty during an exec. The kernel sets startcode at the end of an exec, so 0 means that one
+		// is in progress.
 		s.hasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
@@ -189,9 +190,8 @@ func descendants(root int) iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// killUntilNone calls the function find and kills the processes that it yields. It repeats this until no process is left, and
-// reports whether it finished within the time limit. Two scans in a row must be empty, because a single scan can miss a process
-// that is forking.
+// killUntilNone repeatedly scans for processes with the given function, and kills them. It reports whether all were gone within
+// the time limit. It requires two empty scans in a row, because a single scan can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	for end, wait, none := time.Now().Add(limit), time.Millisecond, 0; ; {
 		found := false

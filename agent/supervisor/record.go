@@ -43,12 +43,12 @@ type PodRecord struct {
 	Hostname, IP    string
 	// FenceSlot is the pod's slot in the fence page, or 0 if the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period. It is capped at fence.MaxTermLead when the lease expires.
+	// Grace is the pod's termination grace period. A pod that is stopped because of its lease gets at most fence.MaxTermLead.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
-	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes. The UID would not work for
-	// that, because it stays the same across epochs and agents.
+	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes. The pod's UID is not enough
+	// for that, because other instances of the pod have the same UID.
 	WorkDir string
 	// OwnNetwork creates a network namespace for the pod. HostIPC keeps the pod in the host's IPC namespace. Both apply only with
 	// IsolationFull.
@@ -100,7 +100,7 @@ type MemoryDir struct {
 	Size int64
 }
 
-// SupervisorRecord identifies a process even if its PID is reused. It is also used for guards and agents.
+// SupervisorRecord identifies a process, even if its PID is reused. Despite the name, the process may also be a guard or an agent.
 type SupervisorRecord struct {
 	PID int
 	// StartTime is in clock ticks since the boot (field 22 of /proc/PID/stat).
@@ -114,7 +114,7 @@ type SupervisorRecord struct {
 
 // ContainerRecord is the state of one container instance.
 type ContainerRecord struct {
-	// Name is the container's name. Instance has the form "ATTEMPT-RANDOM".
+	// Name is the container's name. Instance is the instance's ID, as in [StartConfig].
 	Name, Instance string
 	Attempt        int32
 	Running        bool
@@ -127,8 +127,8 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is the value of State.Changes just after the instance started. A State with this value or a higher value reflects
-	// the start. The field is set only in the response to [Client.Start].
+	// Change is the value of State.Changes just after the instance started. If a State has a lower value, it is older than the
+	// instance. Change is set only in the response to [Client.Start].
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string

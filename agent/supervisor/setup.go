@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. Docker has made this value common.
+// maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. It is the usual limit under Docker.
 const maxOpenFiles = 1 << 20
 
 // initPrograms lists image entrypoints that must run as PID 1. For example, s6-overlay's /init refuses to run otherwise.
@@ -74,17 +74,18 @@ func setUp(serverArgv []string) error {
 	return plan.start(state)
 }
 
-// planStart adds the system calls that determine what happens to the init when the supervisor dies. It also adds the calls with which
-// the init waits for the supervisor's permission to start the command.
+// planStart adds the init's last system calls before the command starts. They configure what happens to the init when the
+// supervisor dies. Then they wait until the supervisor allows the start.
 func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The command may be PID 1 only if the pod has a holder process, whose death kills the whole pod. Without a holder, the
-		// fence relies on the parent death signal of PID 1. The command could change that signal, as "tini -p" does.
+		// The command may be PID 1 only with IsolationFull, where the death of the holder process kills the whole pod. In other
+		// modes, PID 1 must get SIGKILL when the supervisor dies. A command that is PID 1 could change this setting, as "tini -p"
+		// does.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
-	} else { // the init must outlive the supervisor, because the exec server finds the processes to kill through the init
+	} else { // the init must outlive the supervisor, so that the exec server can find and kill the init's descendants
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
@@ -156,7 +157,7 @@ func (c *initConfig) isolate(child *syscallList) error {
 	if err := stopPropagation(); err != nil {
 		return err
 	}
-	if c.pids != pidsOfNode || c.isolation == IsolationFull { // only the owner of a PID namespace may mount its /proc
+	if c.pids != pidsOfNode || c.isolation == IsolationFull { // mounting the host's /proc again would require root
 		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
 	if c.Image == nil {
@@ -182,7 +183,8 @@ func (c *initConfig) confine(child *syscallList) error {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
 	for n := range 64 {
-		// Entering a user namespace grants all capabilities, including those that this process lacks.
+		// In a user namespace, drop a capability even if this process lacks it. The child gains all capabilities when it enters
+		// the namespace.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
@@ -263,8 +265,8 @@ type program struct {
 }
 
 // openProgram opens the running binary, so that it can still be executed after pivot_root. A cgo build also needs the host's
-// dynamic loader and libraries, which are missing from an image. openProgram passes these files as file descriptors. It finds
-// them in the argument maps, which is the content of /proc/self/maps.
+// dynamic loader and libraries, which an image lacks. openProgram finds them in the given content of /proc/self/maps, and opens
+// them too.
 func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
 	p = &program{argv: argv, env: os.Environ()}
 	p.inherit(initCtlFD)

@@ -48,9 +48,9 @@ func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	return attr
 }
 
-// TryImageCommand returns the arguments and process attributes that make the supervisor binary test whether images work. If the
-// test fails, the command prints an error message. Otherwise it prints nothing. dir must be a new path in the data directory, and
-// the caller removes it afterwards. The range ids is zero if pods have no user namespace.
+// TryImageCommand returns the arguments and process attributes for a test run of the supervisor binary. The run checks whether
+// images work, and prints a message only on failure. dir must be a new path in the data directory, and the caller must remove it
+// afterwards. Pass a zero IDRange if pods have no user namespace.
 func (i Isolation) TryImageCommand(dir string, ids IDRange) ([]string, *syscall.SysProcAttr) {
 	return []string{"image", dir, string(i), strconv.Itoa(ids.First), strconv.Itoa(ids.Size)}, i.namespaces(&StartConfig{Image: &Image{}})
 }
@@ -82,7 +82,7 @@ func waitForExit(pid int) bool {
 	}
 }
 
-// noop returns the exit status 0 if this process is PID 1 and can mount /proc. A container's init has the same two requirements.
+// noop tests whether a container's init could run here. It returns the exit status 0 if this process is PID 1 and can mount /proc.
 func noop() int {
 	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1

@@ -261,7 +261,7 @@ func BenchmarkSupervisorStart(b *testing.B) {
 	}
 	b.ReportMetric(float64((total / time.Duration(b.N)).Microseconds()), "cpu-µs/start")
 	b.ReportMetric(float64(best.Microseconds()), "best-cpu-µs/start")
-	if best > maxStart { // check the best start, because the mean depends on the machine's load
+	if best > maxStart { // check the fastest start, because the mean depends on the machine's load
 		b.Errorf("%v CPU for the best start, at most %v wanted", best, maxStart)
 	}
 }

@@ -40,8 +40,8 @@ func (c *StartConfig) nodeID(id int) int {
 	return id
 }
 
-// userNamespaces returns the descriptors podUsersFD and hostPathUsersFD for a container's setup. It creates each namespace when it
-// is first needed, and runs on the main thread.
+// userNamespaces returns the user namespaces that a setup process receives as podUsersFD and hostPathUsersFD. Each namespace is
+// created on first use. The method must run on the main thread.
 func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	if !c.mapped() {
 		return nil, nil

@@ -126,12 +126,12 @@ func decodeError(b []byte) error {
 
 // StartConfig describes a container instance to start.
 type StartConfig struct {
-	// Name is the container's name. Instance has the form "ATTEMPT-RANDOM", where ATTEMPT is the value of Attempt.
+	// Name is the container's name. Instance is the instance's ID, which consists of the Attempt number, "-" and a random suffix.
 	Name, Instance string
 	Attempt        int32
 	Argv, Env      []string
 	WorkingDir     string
-	// UID and GID are -1 to run as the supervisor's user.
+	// UID and GID select the container's user and group. The value -1 means the supervisor's own ID.
 	UID, GID int
 	Mounts   []Mount
 	// Groups are supplemental groups.
@@ -176,7 +176,7 @@ func (c *StartConfig) fields() []any {
 type Image struct {
 	// ID is copied to ContainerRecord.Image.
 	ID string
-	// Layers names one or more directories in LayerDir, starting with the top layer.
+	// LayerDir contains one subdirectory per layer. Layers lists the subdirectories of this image, top layer first. It must not be empty.
 	LayerDir string
 	Layers   []string
 	// Volumes are paths that stay writable under a read-only root.
@@ -195,7 +195,7 @@ func (i *Image) fields() []any {
 // Mount is a bind mount of a host file or directory.
 type Mount struct {
 	Source, Target string
-	// Within is an optional directory that contains Source. Symlinks in the path Source must not lead out of this directory.
+	// Within, if set, is a directory that contains Source. Source must still be inside it after symlinks are resolved.
 	Within string
 	// SubPath selects a path below Source. It must not escape from Source, and is created if it is missing.
 	SubPath  string
@@ -231,7 +231,7 @@ func (r *ExecRequest) fields() []any {
 	return []any{1: &r.Argv, 2: &r.Env, 3: &r.Timeout, 4: &r.OutputLimit, 5: &r.TTY}
 }
 
-// MaxOutput is the largest effective OutputLimit.
+// MaxOutput is the upper bound for ExecRequest.OutputLimit. Larger limits are reduced to this value.
 const MaxOutput = 1 << 20
 
 // ExecReply is the result of a command.

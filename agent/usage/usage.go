@@ -42,7 +42,7 @@ type Config struct {
 	Node string
 	// Machine and Self return the usage of the machine and of this process.
 	Machine, Self func() Reading
-	// Probes returns statistics on late probes since its previous call. It may be nil.
+	// Probes returns statistics on the probes that ran late. Each call covers the time since the previous call. Probes may be nil.
 	Probes func() spec.ProbeLateness
 }
 

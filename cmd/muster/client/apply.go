@@ -144,8 +144,8 @@ func batchSize(objects []object) int {
 	return len(objects)
 }
 
-// inOrder calls do(i) for each i from 0 to n-1. The argument limit is the maximum number of concurrent calls. The results are
-// passed to the callback take, in the order of i. If that callback returns false, no further calls start. inOrder returns after
+// inOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It then calls take(i,
+// result) in ascending order of i, as the results arrive. If take returns false, no further calls start. inOrder returns after
 // all started calls have finished.
 func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
@@ -204,7 +204,7 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	return r
 }
 
-// maxApplies limits how often a write is tried if it conflicts with concurrent writes.
+// maxApplies is the maximum number of tries for a write that keeps failing with a conflict.
 const maxApplies = 5
 
 func (x object) write(ctx context.Context, c *client, replace bool) outcome {
@@ -287,8 +287,8 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	return out, applied
 }
 
-// place returns the node that the scheduler would choose for a pod. If x is a Deployment, that pod is one of its replicas. x may
-// also be an existing pod that has no node yet. For other objects, place returns "".
+// place returns the node that the scheduler would choose for x, if x is an existing pod without a node. If x is a Deployment,
+// place returns the node for one replica. Otherwise it returns "".
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
 	switch v := x.value.(type) {
@@ -308,8 +308,8 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		}
 		template := v.GetSpec().GetTemplate()
 		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
-		// Give the trial pod the name of an existing replica. The scheduler ignores a stored pod with the same name, so the trial
-		// pod does not have to compete with that replica.
+		// Give the dry-run pod the name of an existing replica. The scheduler then treats it as a replacement for that replica,
+		// and not as an additional pod.
 		for _, p := range pods {
 			if p.GetMeta().GetOwner().GetName() == x.name && p.GetNode() != "" {
 				meta.Name = p.GetMeta().GetName()
@@ -350,9 +350,8 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// checkServerFields checks the fields in the manifest that normally only the server sets. A value that equals the live object's
-// value is accepted. Other values are ignored with a warning. A different node name or owner is an error, because the user
-// expects these fields to have an effect.
+// checkServerFields compares the manifest's server-set fields, such as metadata.uid, with the live object. A different node name
+// or owner is an error, because the user would expect it to take effect. Any other difference is ignored with a warning.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil

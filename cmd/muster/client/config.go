@@ -111,7 +111,7 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 	return conf, path, err
 }
 
-// issue returns a copy of the context target with a new key and a certificate for the given role. The caller needs the admin role.
+// issue returns a copy of the client context, with a new key and a certificate for the given role. The user must have the admin role.
 func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
 	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
@@ -161,7 +161,7 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 	}
 	defer root.Close()
 	for _, f := range []struct{ name, text string }{{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}} {
-		// WriteFile keeps the owner and the mode of an existing file.
+		// Chmod is needed because WriteFile does not change the mode of an existing file. The file keeps its owner.
 		if err := cmp.Or(root.WriteFile(f.name, []byte(f.text), 0o600), root.Chmod(f.name, 0o600)); err != nil {
 			return fmt.Errorf("export to %s: %w", dir, err)
 		}

@@ -220,5 +220,5 @@ func strategyType(t musterv1.DeploymentStrategy_Type) string {
 	return "RollingUpdate"
 }
 
-// diskPressure is Kubernetes' name for the condition of a node whose disk keeps pods from starting.
+// diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.
 const diskPressure = "DiskPressure"

@@ -207,7 +207,7 @@ func placementOf(s *musterv1.PodSpec) *spec.PodSpec {
 		Affinity: s.GetAffinity(), Tolerations: s.GetTolerations(), TopologySpreadConstraints: s.GetTopologySpreadConstraints(),
 	}})
 	if err != nil {
-		return &spec.PodSpec{} // a newer coordinator may use unknown values
+		return &spec.PodSpec{} // a newer coordinator may send values that this client does not know
 	}
 	return &p.Spec
 }

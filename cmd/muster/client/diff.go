@@ -62,7 +62,7 @@ of the live and the applied objects as arguments, and determines the exit status
 	return cmd
 }
 
-// comparison contains the YAML of an object before and after "muster apply". The field live is empty for a new object.
+// comparison contains the YAML of an object before and after "muster apply". For a new object, the first version is empty.
 type comparison struct {
 	// name has the form KIND.NAMESPACE.NAME, or KIND.NAME for a cluster-wide object.
 	name          string

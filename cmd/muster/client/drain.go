@@ -119,8 +119,8 @@ func (d *drain) cordon(ctx context.Context) error {
 
 // remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
 type remaining struct {
-	// The map leaving contains the pods that are being evicted. The map refused contains the pods that a disruption budget
-	// protects. The map stuck contains the pods that need action from the user.
+	// Each pod is in one of three groups: it is being evicted (leaving), a disruption budget protects it (refused), or the user
+	// must act (stuck).
 	leaving, refused, stuck map[string]string
 }
 
@@ -181,7 +181,7 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. Finished pods without an owner stay, even if their eviction has started.
+// pods returns the pods that must leave the node. It omits a finished pod that has no owner, even if the pod's eviction has started.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := listPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {

@@ -17,7 +17,7 @@ import (
 // errUnchanged aborts an edit that would change nothing.
 var errUnchanged = errors.New("nothing to change")
 
-// maxEdits limits how often an edit is tried if it conflicts with concurrent writes.
+// maxEdits is the maximum number of tries for an edit that keeps failing with a conflict.
 const maxEdits = 10
 
 // edit reads an object, lets the callback modify it, and writes it back. After a revision conflict, it starts again. If the

@@ -80,7 +80,7 @@ type fake struct {
 	calls []proto.Message
 	// cut is the number of watches to break, as if the coordinator had restarted.
 	cut int
-	// conflicts is the number of pod writes to fail with a revision conflict.
+	// conflicts makes the next pod writes fail with a revision conflict. It is the number of failures left.
 	conflicts int
 	wg        sync.WaitGroup
 }
@@ -380,7 +380,7 @@ func defaultedPod(p *musterv1.Pod) *musterv1.Pod {
 	return p
 }
 
-// checkPod detects the mistakes in the invalid pods of these tests.
+// checkPod validates a pod. It detects only the mistakes that these tests make on purpose.
 func checkPod(p *musterv1.Pod) error {
 	for i, c := range p.GetSpec().GetContainers() {
 		if len(c.GetCommand()) == 0 {

@@ -93,13 +93,12 @@ func probeValue(p *musterv1.ProbeState) probeJSON {
 	}
 }
 
-// phase is the name and duration of one phase of a failover. The duration is nil if the phase was not reached.
 type phase struct {
 	name string
 	took *durationpb.Duration
 }
 
-// phasesOf lists the phases in their order.
+// phasesOf returns the phases of a failover in chronological order. A phase that was not reached has a nil duration.
 func phasesOf(f *musterv1.Failover) []phase {
 	p := f.GetPhases()
 	return []phase{

@@ -19,7 +19,7 @@ type item struct {
 	kind            *objectType
 	namespace, name string
 	uid             string
-	// object is nil for members, probes and failovers.
+	// object is the API object. It is nil for the types in views.go, such as probes and failovers.
 	object kind.Message
 	// cells has one entry per column of the kind, including wide columns.
 	cells []string
@@ -49,7 +49,7 @@ type query struct {
 	failing   bool
 	container string
 	probe     musterv1.ProbeKind
-	// involved selects the events of one object.
+	// involved, if set, limits a list of events to those about this object.
 	involved objectName
 }
 
@@ -165,7 +165,7 @@ func (k *objectType) watch(ctx context.Context, c *client, q query, revision int
 	}, err
 }
 
-// allKinds are the types of "muster get all".
+// allKinds lists the types that "muster get all" shows.
 var allKinds = []*objectType{podKind, serviceKind, deploymentKind}
 
 // unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.

@@ -95,8 +95,8 @@ func readAll(name string, r io.Reader) ([]byte, error) {
 	return text, nil
 }
 
-// decodeFiles decodes the manifests in order. If a file cannot be parsed, it prints the error and continues with the next file.
-// The result bad is then true.
+// decodeFiles decodes the manifests in order. If a file cannot be parsed, decodeFiles prints the error and continues with the
+// next file. The second result reports whether that happened.
 func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
 	sources, err := o.readSources(ctx, files)
 	if err != nil {
@@ -114,8 +114,8 @@ func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest
 	return found, bad, nil
 }
 
-// readManifests returns the valid objects of the manifests. It prints all warnings and field errors. The result bad is true if it
-// has printed an error.
+// readManifests returns the valid objects of the manifests. It prints all warnings and field errors. The second result reports
+// whether it printed an error.
 func (o *options) readManifests(ctx context.Context, files []string, opts manifest.Options) (objects []object, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {
@@ -143,7 +143,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 		}
 		x := object{source: f.Source, namespace: namespace, name: f.Name, serverFields: f.ServerFields, lenient: opts.IgnoreUnsupported}
 		if f.Value == nil {
-			continue // the kind is ignored, with a warning
+			continue // muster ignores this kind of object, and only prints a warning
 		}
 		if x.kind, err = kindOf(f.Kind); err != nil {
 			return nil, false, err
@@ -157,9 +157,9 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 	return objects, bad, nil
 }
 
-// readNames returns references to the objects in the manifests, including invalid objects. If a document has no usable name or
-// has an unsupported kind, it prints an error, and the result bad is true. If ignoreMissing is true, an unsupported kind does not
-// affect that result.
+// readNames returns references to the objects in the manifests, including invalid objects. It prints an error for each document
+// that has no usable name or has an unsupported kind. The second result reports whether there were errors. With ignoreMissing, an
+// unsupported kind does not count as an error.
 func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []objectRef, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {
@@ -172,7 +172,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		case f.Kind == "Namespace" && f.Name != "":
 			continue // namespaces are implicit and cannot be deleted
 		case f.Kind == "List" && !f.Failed():
-			continue // the entry for a List only carries a warning, and its items have separate entries
+			continue // skip the List itself, because its items are decoded as separate objects
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
 			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)

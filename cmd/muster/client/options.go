@@ -17,7 +17,7 @@ type options struct {
 
 	config    cli.ConfigFlags
 	namespace string
-	// namespaceGiven is true if the user passed -n. The method connect sets this field when it fills in the default namespace.
+	// namespaceGiven is true if the user passed -n. It is valid only after a call to options.connect.
 	namespaceGiven bool
 	allNamespaces  bool
 	selector       string
@@ -105,8 +105,8 @@ func (o *options) checkSelection(verb string, objects []objectName, all bool) er
 	return nil
 }
 
-// targets returns the objects that the user has selected by name, selector or manifest. The result bad is true if an error about
-// a manifest was printed.
+// targets returns the objects that the user has selected by name, selector or manifest. The second result reports whether it
+// printed an error about a manifest.
 func (o *options) targets(
 	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
 ) (targets []objectRef, bad bool, err error) {

@@ -67,7 +67,7 @@ func forwardCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// portPair is a parsed [LOCAL:]REMOTE argument. The remote port is a number or a name. The field same is true if "LOCAL:" was omitted.
+// portPair is a parsed [LOCAL:]REMOTE argument. The remote port is a number or a name. If "LOCAL:" is omitted, portPair.same is true.
 type portPair struct {
 	local  int // 0 picks a free port
 	same   bool

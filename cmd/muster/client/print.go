@@ -88,7 +88,7 @@ func newPrinter(env cli.Env, output string) (*printer, error) {
 // isTable reports whether the format prints objects as rows.
 func (p *printer) isTable() bool { return p.format == "table" || p.format == "wide" || p.custom != nil }
 
-// list prints a list of items. If the argument bare is true and there is only one item, that item is not wrapped in a List.
+// list prints a list of items. With bare=true, a single item is not wrapped in a List.
 func (p *printer) list(items []item, revision int64, bare bool) error {
 	switch {
 	case p.isTable():
@@ -142,7 +142,7 @@ func (p *printer) value(v any) error {
 	case "jsonpath", "jsonpath-as-json":
 		return p.path.Print(p.out, text, p.format == "jsonpath-as-json")
 	case "go-template", "template":
-		// Buffer the output. After an error, the printer writes the whole object, which may be a Secret.
+		// Buffer the output, and discard it on failure. If the template fails, the printer dumps the whole object, which may be a Secret.
 		var b bytes.Buffer
 		if err = p.template.PrintObj(object, &b); err == nil {
 			_, err = b.WriteTo(p.out)
