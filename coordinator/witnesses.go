@@ -93,8 +93,9 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers removes the members that run on the coordinator's machine, because a network fault of the coordinator would
-// affect them too. However, it keeps all members if the guard's address is also on this machine. It modifies the slice in place.
+// independentMembers removes the members that run on the coordinator's machine, because they share the coordinator's network
+// faults. It removes no members if the node being checked is also on that machine. That node is identified by its guard's
+// address. The slice is modified in place.
 func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members

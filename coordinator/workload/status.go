@@ -10,7 +10,7 @@ import (
 const (
 	available   = "Available"
 	progressing = "Progressing"
-	// restartsHeld is specific to muster. It is true while the restart limiter defers restarts.
+	// restartsHeld is a condition type that Kubernetes does not have. The condition is true while the restart limiter defers restarts.
 	restartsHeld = "RestartsHeld"
 
 	reasonUpdated  = "ReplicaSetUpdated"

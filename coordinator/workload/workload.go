@@ -33,9 +33,9 @@ type Decision struct {
 	Delete []*spec.Pod
 	// Remove is set when the Deployment is being deleted and its last pod has gone.
 	Remove bool
-	// Record is a revision to store, or nil. The caller must store it before making any other change. Forget lists the revisions
-	// to delete, because they exceed the history limit.
+	// Record is a Deployment revision to store, or nil. The caller must store it before making any other change.
 	Record *spec.DeploymentRevision
+	// Forget lists the revisions that exceed the history limit. The caller deletes them.
 	Forget []*spec.DeploymentRevision
 	Status spec.DeploymentStatus
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
@@ -92,8 +92,9 @@ type rollout struct {
 	Input
 	hash               string
 	surge, unavailable int
-	// live contains the pods that are neither terminating nor finished. The set gone contains the pods that this decision deletes.
+	// live contains the pods that are neither terminating nor finished.
 	live []Pod
+	// gone contains the pods that this decision deletes.
 	gone map[*spec.Pod]bool
 	// newest is the latest revision, or nil. A paused Deployment creates pods from it.
 	newest *spec.DeploymentRevision
@@ -105,7 +106,7 @@ func (r *rollout) want() int { return int(r.Spec.Replicas) }
 // isCurrent reports whether a pod was created from the current template.
 func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
-// available reports whether a pod has been ready for at least minReadySeconds. If the pod has been ready for a shorter time, it
+// available reports whether a pod has been ready for at least minReadySeconds. If the pod became ready more recently, the method
 // schedules a recheck.
 func (r *rollout) available(p Pod) bool {
 	if !p.Ready {
@@ -178,8 +179,7 @@ func (r *rollout) partition() (fresh, stale []Pod) {
 	return fresh, stale
 }
 
-// deleteSurplus deletes pods from the start of the list until their number is at most the desired replica count. It returns the
-// remaining pods.
+// deleteSurplus deletes the pods that exceed the desired replica count, starting at the front of the list. It returns the remaining pods.
 func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 	surplus := max(0, len(fresh)-r.want())
 	for _, p := range fresh[:surplus] {
@@ -192,8 +192,8 @@ func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
-	// As in Kubernetes, keep enough old pods to reach minAvailable even if no more new pods become available. Unavailable old
-	// pods are deleted first. They still count toward the limit on deletions, because they might recover.
+	// As in Kubernetes, old pods and available new pods must add up to at least minAvailable. This sum includes unavailable old
+	// pods, because they might recover. They are still the first pods to be deleted.
 	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })

@@ -158,8 +158,8 @@ func TestScalingDownTakesAPodWithoutANodeBeforeOneThatIsNotReadyYet(t *testing.T
 func TestANewTemplateReplacesPodsStepByStep(t *testing.T) {
 	for _, tc := range []struct {
 		replicas           int32
-		created, deleted   int // pod counts of the first step, in which all pods are ready
-		created2, deleted2 int // pod counts of the second step, after the first step has completed
+		created, deleted   int // pods created and deleted in step 1, which starts with all pods ready
+		created2, deleted2 int // pods created and deleted in step 2, after step 1 has completed
 		availableThrough   bool
 	}{
 		{replicas: 1, created: 1, deleted: 0, created2: 0, deleted2: 1, availableThrough: true},
@@ -264,8 +264,7 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// There is one updated pod and one ready pod, as in a complete rollout. Only the total of two pods shows that the rollout is
-	// incomplete.
+	// The counts of updated and ready pods are both 1, so the rollout looks complete. It is not complete, because two pods exist.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}

@@ -124,7 +124,8 @@ func (c *Cluster) runOn(host string, argv ...string) {
 	}
 }
 
-// expireSoon reissues the first certificate in each PEM file so that it expires in three days. It takes the CA from a snapshot.
+// expireSoon replaces the first certificate in each PEM file with a certificate that expires in three days. To sign the new
+// certificates, it reads the CA's key from a snapshot of the store.
 func (c *Cluster) expireSoon(paths ...string) {
 	file := filepath.Join(c.Dir, "ca.snapshot")
 	c.Muster("snapshot", "save", file)

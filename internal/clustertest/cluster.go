@@ -38,9 +38,9 @@ type Cluster struct {
 	join  string
 	// env lists additional environment variables for the servers.
 	env []string
-	// net has one simulated host per server. It is nil if the servers use loopback. The field colocated is the name of an agent
-	// that runs on the coordinator's host.
-	net       *hoststest.Net
+	// net has one simulated host per server. It is nil if the servers use loopback.
+	net *hoststest.Net
+	// colocated is the name of an agent that runs on the coordinator's host.
 	colocated string
 	// coordinatorFlags are appended to the coordinator's default flags.
 	coordinatorFlags []string
@@ -75,7 +75,7 @@ func WithCoordinator(flags ...string) Option {
 	return func(c *Cluster) { c.coordinatorFlags = flags }
 }
 
-// WithImages makes the agents run images, and gives them more flags, such as --allow-privileged-pods=false.
+// WithImages enables container images on the agents. It also passes the given flags to the agents.
 func WithImages(flags ...string) Option {
 	return func(c *Cluster) { c.agentFlags = append([]string{"--images", "run"}, flags...) }
 }
@@ -85,7 +85,7 @@ func WithEnv(env ...string) Option {
 	return func(c *Cluster) { c.env = env }
 }
 
-// OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if the machine does not support them.
+// OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if this machine can't simulate hosts.
 func OnHosts(t testing.TB, n int) Option {
 	t.Helper()
 	names := []string{"coordinator"}

@@ -77,7 +77,7 @@ func cpuTime(t *testing.T, pids []int) (sum time.Duration) {
 	return sum
 }
 
-// containerUsage returns the total CPU time and the PIDs of a node's pod cgroups.
+// containerUsage returns the total CPU time of a node's pods, and the PIDs of their processes.
 func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids map[int]bool) {
 	t.Helper()
 	pods, err := m.List()
@@ -178,8 +178,8 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	t.Logf("%v per attempt (n=%d): agent %v, supervisors %v (n=%d), containers %v; baseline %v (n=%d); overhead %v",
 		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside),
 		containers/time.Duration(done), alone, n, each-alone)
-	// The goal is an overhead of 20%. The limit is a ratio, because starting a command costs seven times more on some machines
-	// than on others.
+	// A probe attempt should cost at most 20% more than its command, but the test tolerates 100%. A fixed time limit would not
+	// work, because the cost of starting a command varies by a factor of seven between machines.
 	if each > 2*alone {
 		t.Errorf("an attempt costs %v, more than twice as much as its command", each)
 	}

@@ -37,7 +37,7 @@ func (c *Cluster) mustHaveOneWriter(w *Writers) []int64 {
 	return epochs
 }
 
-// fault is a simulated node failure. The function begin causes the failure, and the function end repairs the node.
+// fault is a pair of functions that cause and repair a simulated node failure.
 type fault struct {
 	begin, end func(c *Cluster, node string)
 }

@@ -17,8 +17,8 @@ import (
 
 var sleepForever = imagetest.Config{Cmd: []string{"sleep", "1000000"}}
 
-// fastPod returns the manifest of a bare pod with the failover class "fast". The argument container holds the container's fields
-// in YAML flow style. Any further arguments are added as lines of the pod's spec.
+// fastPod returns the manifest of a bare pod with the failover class "fast". The container's fields must be in YAML flow style.
+// Any further arguments are added as lines of the pod's spec.
 func fastPod(name, container string, more ...string) string {
 	return fmt.Sprintf(`---
 apiVersion: v1

@@ -20,7 +20,7 @@ func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	agent := c.Process(from).Pid()
 	c.signal(syscall.SIGSTOP, agent)
 	defer c.signal(syscall.SIGCONT, agent)
-	c.Muster("delete", "pod", "single", "--timeout=20s") // this returns once the node is Lost; the pod is still running then
+	c.Muster("delete", "pod", "single", "--timeout=20s") // returns when the node becomes Lost, although the pod is still running
 	c.Apply(fenced)
 	c.Throughout(3*time.Second, "the first instance writes alone", func() bool { return len(c.mustHaveOneWriter(w)) == 1 })
 	if why := c.Muster("why", "single"); !strings.Contains(why, "may still run on "+from) {

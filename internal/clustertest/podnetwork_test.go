@@ -203,8 +203,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures describes the failed queries that started after the given time. A query also counts as failed if its source address
-// was rewritten. The result is "" if all queries succeeded.
+// failures describes the failed queries, or returns "" if all succeeded. Only queries that started after the given time are
+// considered. A query also counts as failed if its source address was rewritten.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {
@@ -222,7 +222,7 @@ func (p *peers) failures(since time.Time) string {
 	return b.String()
 }
 
-// mustReach waits until new queries between all peers succeed.
+// mustReach waits until all peers can reach each other. It ignores the results of queries that started before the call.
 func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Helper()
 	since, trouble := time.Now(), ""

@@ -104,7 +104,7 @@ spec:
 	c.Eventually(20*time.Second, "both run", func() bool { return c.running("app=site", 2) })
 	for _, what := range []string{"all", "pods", "deployment/site"} {
 		for _, format := range []string{"yaml", "json"} {
-			// Retry, because apply prints a warning if the status has changed since the get.
+			// Retry, because the status may change between "get" and "apply". In that case, "apply" prints a warning.
 			c.Eventually(10*time.Second, "the output of get "+what+" applies cleanly", func() bool {
 				code, out, problems := c.runWithStatus(c.Muster("get", what, "-o", format), "apply", "-f", "-")
 				if code != 0 || strings.Contains(out, "configured") || strings.Contains(out, "created") {

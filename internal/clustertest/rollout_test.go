@@ -32,7 +32,7 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 	}
 }
 
-// minReadyDuring calls the given function, and runs watchMinReady until the function returns. It returns the result of watchMinReady.
+// minReadyDuring runs watchMinReady for as long as the callback runs, and returns the result.
 func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup

@@ -23,11 +23,11 @@ type realServer struct {
 	port        int
 	// volume is a volume source in YAML, and dataPath is the mount path. Both are empty if the pod has no volume.
 	volume, dataPath string
-	// request is a bash command to run in the container. The field answer is the command's expected output. The field logged is
-	// the text that the server must log for the request.
+	// These fields are a bash command that sends a request from inside the container, its expected output, and the text that the
+	// server must log.
 	request, answer, logged string
-	// write is a command that stores data. The data must survive a restart, after which the command in the field read must print
-	// "kept". Both fields are empty if the server stores no data.
+	// write and read are commands that check that stored data survives a restart. The second command must print "kept". Both are
+	// empty if the server stores no data.
 	write, read string
 	// exitCode and stopLog are the expected exit code and log text after the server has handled its stop signal.
 	exitCode int
@@ -98,8 +98,8 @@ func (c *Cluster) requestsLogged(s realServer) int {
 	return strings.Count(c.Muster("logs", s.name), s.logged)
 }
 
-// mustServe waits until the server's pod is Ready and the callback returns true. It then checks that the server answers and logs
-// a request. The argument state is only used in failure messages.
+// mustServe waits until the server's pod is Ready and the callback returns true. It then sends a request, and checks the response
+// and the server's log. The string argument appears only in failure messages.
 func (c *Cluster) mustServe(s realServer, state string, reached func(Pod) bool) {
 	c.t.Helper()
 	c.Eventually(5*time.Minute, s.name+" is Ready "+state, func() bool {

@@ -34,7 +34,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2, WithLease(10*time.Second, 5*time.Second))
 	kept, moved := c.NewWriters("kept"), c.NewWriters("moved")
-	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // a unique duration identifies the processes
+	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // a unique argument for "sleep", to find its processes
 	fast, later, replaced := sleeper(1), sleeper(2), sleeper(3)
 	c.Apply(strings.ReplaceAll(sleepers("fast", 3), "1000000", fast))
 	c.Apply(strings.ReplaceAll(sleepers("replaced", 2), "1000000", replaced))
@@ -103,7 +103,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 		}
 		return ok
 	}
-	// Wait longer than the lease to prove that the restored coordinator renews it.
+	// Wait longer than the lease TTL. This proves that the restored coordinator accepts renewals.
 	c.Throughout(20*time.Second, "unchanged pods keep running", unharmed)
 	written := bytesWritten(t, kept)
 	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
@@ -111,7 +111,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	if rounds(t) < 20 {
 		return // the rest takes more than two minutes, so it runs only in "make soak"
 	}
-	// The pod that moved after the snapshot restarts with a higher epoch once all old leases have expired.
+	// One pod moved after the snapshot was taken. When all old leases have expired, this pod restarts with a higher epoch.
 	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })
 	if !unharmed() {
 		t.Error("unchanged pods were disrupted")

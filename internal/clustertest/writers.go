@@ -29,8 +29,8 @@ func (c *Cluster) NewWriters(name string) *Writers {
 	return &Writers{path: filepath.Join(dir, name)}
 }
 
-// Manifest returns a fenced pod that writes to the counter file. The writing process is started with setsid, so it would survive
-// if only the container's process group were killed.
+// Manifest returns a fenced pod that writes to the counter file. The writer leaves the container's process group with setsid.
+// Killing that group is therefore not enough to stop the writer.
 func (w *Writers) Manifest(name string) string {
 	return w.manifest(name, "",
 		"(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")

@@ -17,10 +17,10 @@ import (
 
 // Limit is a memory budget shared by a set of connections. It is safe for concurrent use.
 type Limit struct {
-	// Total is the memory budget for all connections. The field Each is the fixed cost of one connection. Both are in bytes.
+	// Total and Each are in bytes. They are the memory budget for all connections, and the fixed cost of one connection.
 	Total, Each int
-	// Sent specifies whether the bytes that the peer sends are added to the connection's cost. Set it if the server buffers input
-	// before authentication.
+	// Sent, if true, adds every byte received from the peer to the connection's cost. Set it if the server buffers input before
+	// authentication.
 	Sent bool
 
 	mu      sync.Mutex
@@ -99,8 +99,8 @@ func (c *Conn) Release() {
 	c.releaseLocked()
 }
 
-// Pause marks the connection as idle until the returned function is called. Use it while the connection waits in a queue. If the
-// Limit closes the connection during the pause, it calls the callback cancel. The callback must not block or use the Limit.
+// Pause marks the connection as idle until the returned function is called. Use Pause while the connection waits in a queue. The
+// callback runs if the Limit closes the connection during the pause. The callback must not block or use the Limit.
 func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()

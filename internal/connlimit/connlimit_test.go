@@ -19,12 +19,12 @@ type remote struct {
 
 func (r remote) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(r.at), Port: 1} }
 
-// fixture is a server with a Limit that records which connections were closed.
+// fixture is a test server with a Limit. The fixture records which connections were closed.
 type fixture struct {
 	limit *Limit
 	peers map[string]net.Conn
 
-	mu     sync.Mutex // guards writes to the field closed, which tests read only after synctest.Wait
+	mu     sync.Mutex // guards writes to the slice below; tests read it only after synctest.Wait
 	closed []string
 }
 

@@ -80,7 +80,8 @@ func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if err != nil {
 		return nil, explain(dir, err)
 	}
-	// Pods that run as other users must traverse an agent's directory. A coordinator's directory is private because it contains keys.
+	// Other users need execute permission on an agent's directory, because pods may run as those users. A coordinator's directory
+	// is private, because it contains keys.
 	perm := os.FileMode(0o711)
 	if kind == Coordinator {
 		perm = 0o700

@@ -52,7 +52,8 @@ func hardwareID(root string) string {
 	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // Glob fails only if the pattern is invalid
 	for _, card := range cards {
 		mac, err := net.ParseMAC(read(filepath.Join(filepath.Dir(card), "address")))
-		// Accept only permanent addresses (assign type 0). Locally administered addresses are not globally unique.
+		// Accept only permanent MAC addresses (addr_assign_type 0). Skip addresses with the "locally administered" bit, because
+		// they are not globally unique.
 		if err == nil && mac[0]&2 == 0 && read(filepath.Join(filepath.Dir(card), "addr_assign_type")) == "0" {
 			ids = append(ids, mac.String())
 		}
@@ -61,6 +62,6 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	ids = slices.Compact(ids) // a virtual card can share its address with a hot-plugged physical card
+	ids = slices.Compact(ids) // a virtual NIC and a hot-plugged physical NIC can have the same MAC address
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }

@@ -57,7 +57,7 @@ func TestMachineFindsDataDirectories(t *testing.T) {
 			t.Errorf("%s: %q has %s, which is no data directory", when, got, other)
 		}
 		in.Close()
-		_ = server.Wait() // "read" fails at the end of its input
+		_ = server.Wait() // the script's "read" command fails when stdin is closed
 		m.scanned = time.Time{}
 	}
 }

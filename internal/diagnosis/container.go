@@ -128,8 +128,8 @@ func (t *builder) explainProblem() bool {
 	return false
 }
 
-// routineWaitReasons are the reasons of a waiting container that do not show why it failed. For these reasons, the diagnosis
-// describes the container's previous termination instead.
+// routineWaitReasons lists the values of Waiting.Reason that do not explain a failure. If a container has one of these values,
+// the diagnosis describes its previous termination instead.
 var routineWaitReasons = []string{"CrashLoopBackOff", "ContainerCreating", "PodInitializing", "LeaseExpired"}
 
 func (t *builder) explainWaiting(sc *spec.Container, w *spec.Waiting) {

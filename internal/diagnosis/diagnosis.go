@@ -85,7 +85,7 @@ type Diagnosis struct {
 	Kind Kind
 	// Summary is the conclusion in one sentence, without timestamps.
 	Summary string
-	// Since is the time of the event in Summary, or zero if it is unknown.
+	// Since is the time of the event that Summary describes, or zero if the time is unknown.
 	Since time.Time
 	Steps []Step
 	// Notes are hints for the user and caveats, such as missing data.
@@ -101,11 +101,12 @@ type Step struct {
 	Kind      StepKind
 	Container string
 	Text      string
-	// Attempt, Terminated and Phase are set for the kinds Attempt, Ended and Phase, respectively.
+	// The step's kind determines which of these fields is set. A probe attempt sets Attempt, a termination sets Terminated, and a
+	// phase sets Phase.
 	Attempt    *spec.ProbeAttempt
 	Terminated *spec.Terminated
 	Phase      string
-	// Duration is the elapsed time for a step of kind Phase, the waiting time for kind Backoff, and the grace period for kind Kill.
+	// Duration depends on the step's kind. It is the length of a phase, the delay of a backoff, or the grace period of a kill.
 	Duration time.Duration
 }
 

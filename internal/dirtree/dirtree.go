@@ -27,7 +27,7 @@ func RemoveAll(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// maxDepth limits the directory depth for disk usage, because each level needs an open file descriptor.
+// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file descriptor.
 const maxDepth = 256
 
 // DiskUsage returns the disk space, in bytes, used by the files in the given directory tree. It stops counting once the total

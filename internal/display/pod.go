@@ -71,8 +71,8 @@ func initStatus(p *musterv1.Pod) string {
 	return ""
 }
 
-// PodStatus returns the text of the STATUS column, like kubectl. This is the reason why the pod is not running. If there is no
-// such reason, it is the pod's phase.
+// PodStatus returns the text of the STATUS column, like kubectl. The text is a reason such as "CrashLoopBackOff" if the pod has
+// one, and the pod's phase otherwise.
 func PodStatus(p *musterv1.Pod) string {
 	word := PodPhase(p.GetStatus().GetPhase())
 	for _, c := range slices.Backward(p.GetStatus().GetContainers()) {

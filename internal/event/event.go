@@ -37,7 +37,7 @@ const (
 	// Burst and Refill define the token bucket that limits new Events per object.
 	Burst  = 25
 	Refill = 5 * time.Minute
-	// MaxEvents limits both the cached Events and the tracked objects.
+	// MaxEvents is the maximum number of cached Events. The same maximum applies to the number of objects that have a rate limiter.
 	MaxEvents = 4096
 	// MaxMessage bounds a message, in bytes.
 	MaxMessage = 1024
@@ -73,7 +73,7 @@ type entry struct {
 	dirty bool
 }
 
-// object is the rate-limiting state of one object. All containers of a pod share it.
+// object is the rate limiter for the events about one API object. All containers of a pod share one limiter.
 type object struct {
 	tokens   float64
 	filled   time.Time
@@ -85,7 +85,7 @@ type seen struct {
 	last    time.Time
 }
 
-// New returns a Recorder. The argument source is "agent" or "coordinator". The node name is empty for the coordinator.
+// New returns a Recorder for the given source, which is "agent" or "coordinator". The coordinator passes an empty node name.
 func New(source, node string) *Recorder {
 	return &Recorder{
 		source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{},
@@ -227,8 +227,8 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// Sample a few objects and evict the one with the most tokens. An evicted object later starts with a full bucket, so this
-		// choice gives away the fewest extra tokens.
+		// Removing an object from the cache resets its token bucket to full. To keep that effect small, sample a few objects and
+		// remove the object with the fullest bucket.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {

@@ -26,18 +26,17 @@ const (
 	// DefaultTTL is the default lease duration. It counts from the moment that the agent sent the renewal.
 	DefaultTTL     = 10 * time.Second
 	MinTTL, MaxTTL = 3 * time.Second, 10 * time.Minute
-	// KillLead is the time between sending SIGKILL to a pod and the pod's deadline. The signal is sent early because killing the
-	// processes takes time.
+	// KillLead is how long before its deadline a pod receives SIGKILL. The signal is sent early because killing the processes takes time.
 	KillLead = 500 * time.Millisecond
 	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods
 	// survive its restart.
 	ShutdownTTL = 2 * time.Minute
-	// A node cancels the seal of its lease by opening a new session. If it does this twice within QuarantineWindow, the third
-	// seal puts the node in quarantine. New sessions are then refused until the lease has been expired for QuarantineGrace. This
-	// gives the leader time to move the node's pods.
+	// QuarantineWindow and QuarantineGrace stop an unstable node from blocking failover. Normally, a new session reopens a sealed
+	// lease. If this happens twice within QuarantineWindow, the third seal puts the node in quarantine. New sessions are then
+	// refused until the lease's expiry time plus QuarantineGrace. This gives the leader time to move the node's pods.
 	QuarantineWindow, QuarantineGrace = 2 * time.Minute, 5 * time.Second
-	// MinRebootTime is the minimum time between a node's last renewal and its first session after a reboot. If the gap is
-	// shorter, the old agent may still be alive and the new session may come from a clone of the machine.
+	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last renewal. A session that
+	// arrives sooner with a new boot ID may come from a clone of the machine. The old agent may then still be alive.
 	MinRebootTime = 3 * time.Second
 )
 
@@ -71,13 +70,13 @@ type Incarnation struct {
 	// Instance is the ID generated when the data directory was created. A copy of the directory may have the same ID.
 	Instance string
 	Boot     string
-	// Directory identifies the data directory within one boot. Machine identifies the directory and its machine across boots.
-	// Both fields have different values for a copy of the directory. They are empty if unknown.
+	// Directory and Machine distinguish the data directory from its copies. Directory is valid for one boot only, while Machine
+	// stays the same across reboots. They are empty if unknown.
 	Directory, Machine string
 }
 
-// Same reports whether l and m are the same incarnation. If so, the agent with incarnation m knows about all pods that the agent
-// with incarnation l started.
+// Same reports whether l and m are the same incarnation. An agent that restarts with the same incarnation knows about all pods
+// that it started earlier.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
@@ -91,8 +90,8 @@ func (l Incarnation) DifferentDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether the incarnation m is on the same machine as l, but has a different boot ID. The machine has then
-// rebooted, so all processes of l are gone.
+// EndedBy reports whether m proves that a reboot has ended all processes of l. This is true if both incarnations have the same
+// data directory and machine, but different boot IDs.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
@@ -105,18 +104,18 @@ type Record struct {
 	// Session and Incarnation identify the agent's session.
 	Session int64
 	Incarnation
-	// TTL is the maximum lease duration. No acknowledgement in this session has granted a longer lease.
+	// TTL is an upper bound on the lease durations that have been granted in this session.
 	TTL time.Duration
 	// Remaining is the time until a sealed lease expires. Each reader counts this time from the moment when it first sees the
 	// sealed record.
 	Remaining time.Duration
-	// Quarantined means that new sessions are refused until the lease has been expired for QuarantineGrace.
+	// Quarantined means that new sessions are refused until the lease's expiry time plus QuarantineGrace.
 	Quarantined bool
 }
 
 // The reasons to refuse a session.
 var (
-	// ErrNameTaken means that another incarnation may still have a valid lease under this node name.
+	// ErrNameTaken means that an agent with a different [Incarnation] may still have a valid lease for this node name.
 	ErrNameTaken = errors.New("node name is taken: an agent of this name, or its pods, may still run on another machine or from " +
 		"another data directory; if this data directory is a copy, run only one of the two")
 	// ErrStale means that the session number has not increased. The message is outdated, or comes from a copy of the data directory.

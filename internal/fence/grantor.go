@@ -27,8 +27,8 @@ type Grantor struct {
 	received time.Duration
 	// seen is the time at which this process first observed rec.
 	seen time.Duration
-	// extended is set once the longer TTL for a graceful shutdown is stored. From then on, renewals are acknowledged with that
-	// TTL. The field extensionAcked is set by the first such acknowledgement.
+	// extended and extensionAcked track the longer TTL for a graceful shutdown. The first is set when that TTL has been stored.
+	// The second is set when a renewal has been acknowledged with that TTL.
 	extended, extensionAcked bool
 	ttlBeforeExtension       time.Duration
 	grantorFaults
@@ -39,9 +39,9 @@ type grantorFaults struct {
 	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
 
-// NewGrantor returns the grantor for the lease rec, which is stored at the given revision. Pass a zero Record if the node has no
-// lease. The argument self identifies this coordinator process, and the argument start is the start time of the process. All
-// earlier coordinators must have stopped acknowledging renewals by that time.
+// NewGrantor returns the grantor for a lease record that is stored at the given revision. Pass a zero Record if the node has no
+// lease. The arguments "self" and "start" are the ID and the start time of this coordinator process. All earlier coordinators
+// must have stopped acknowledging renewals before this process started.
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
@@ -55,12 +55,11 @@ func (g *Grantor) Record() (Record, int64) {
 	return g.rec, g.revision
 }
 
-// Missing records that the lease was deleted from the store, for example by an operator. The expiry time is still computed from
-// the last observed record.
+// Missing notifies the grantor that the lease was deleted from the store, for example by an operator. The expiry time is still
+// computed from the last observed record.
 func (g *Grantor) Missing() { g.missing = true }
 
-// Received returns the time at which the last Hello or renewal arrived. The result ok is false if this process has not received
-// any of these messages.
+// Received returns the time at which the last Hello or renewal arrived. It returns false if this process has received neither.
 func (g *Grantor) Received() (at time.Duration, ok bool) { return g.received, g.received != 0 }
 
 func (g *Grantor) margin() time.Duration {
@@ -70,7 +69,7 @@ func (g *Grantor) margin() time.Duration {
 	return Margin(g.rec.TTL)
 }
 
-// expiry returns the time by which all pod deadlines granted in the lease's session have passed.
+// expiry returns the time at which the lease expires. All pod deadlines from the lease's session have passed by then.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":
@@ -89,7 +88,8 @@ func (g *Grantor) expiry() time.Duration {
 // Expired reports whether every deadline of the record's session has passed, whether or not the lease is sealed.
 func (g *Grantor) Expired(now time.Duration) bool { return now >= g.expiry() }
 
-// Admit returns the record that opens the session. It fails with ErrQuarantined, ErrNameTaken or ErrStale.
+// Admit checks an agent's request for a new session. It returns the record that the caller must store to open the session. It
+// fails with ErrQuarantined, ErrNameTaken or ErrStale.
 func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	same := g.rec.Same(h.Incarnation)
 	switch {
@@ -106,7 +106,7 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		// Pods may still have deadlines based on the previous session's longer TTL.
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
-		g.open = false // refuse renewals of the previous session that arrive during the write
+		g.open = false // the previous session must not renew while the new record is being written
 	}
 	return next, nil
 }
@@ -150,7 +150,7 @@ func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	g.rec, g.revision, g.seen = rec, revision, now
 }
 
-// Renew handles a renewal and returns the TTL to acknowledge. On ErrNotOpen the caller must close the session.
+// Renew handles a renewal and returns the TTL for the acknowledgement. If it returns ErrNotOpen, the caller must close the session.
 func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, err error) {
 	if !g.open || session != g.rec.Session {
 		return 0, ErrNotOpen

@@ -71,7 +71,7 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 		return nil
 	}
 	for k := range h.sent {
-		if k <= n { // ignore late acknowledgements of earlier renewals
+		if k <= n { // also forget earlier renewals, so that their late acknowledgements are ignored
 			delete(h.sent, k)
 		}
 	}
@@ -94,8 +94,7 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 	return moved
 }
 
-// Assign marks fenced bindings as assigned in this session. The argument full is true if the bindings come from the session's
-// full sync, which lists all assignments.
+// Assign marks fenced bindings as assigned in this session. Pass true for a full sync, which is the complete list of assignments.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session && !h.anySession {
 		return
@@ -118,7 +117,8 @@ func (h *Holder) Withdraw(session int64, b Binding) {
 	}
 }
 
-// Unassigned returns the known bindings that this session has not assigned. It returns nil before the full sync.
+// Unassigned returns the known bindings that this session has not assigned. It returns nil until the complete list of assignments
+// has arrived.
 func (h *Holder) Unassigned() []Binding {
 	if !h.synced {
 		return nil

@@ -114,7 +114,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		name    string
 		stored  Incarnation
 		next    Incarnation
-		renewed time.Duration // age of the last renewal, or 0 if this coordinator (started 3 s ago) has received no renewal
+		renewed time.Duration // time since the last renewal; 0 means no renewal since the coordinator started 3 s ago
 		want    error
 	}{
 		{"the same incarnation", here, here, time.Second, nil},
@@ -473,7 +473,8 @@ func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	}
 }
 
-// For any sequence of deadlines, the kill timer is never set later than the published deadline or the fence page's current deadline.
+// The kill timer must never be set later than the deadline that the supervisor published. It must also never be set later than
+// the deadline that the agent wrote to the fence page.
 func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)

@@ -17,7 +17,7 @@ type pageSlot struct {
 type modelNode struct {
 	*machine
 	id          int         // index of the node's lease
-	incarnation Incarnation // the field Boot is left empty; the method hello fills it in
+	incarnation Incarnation // Boot is empty here and is filled in for each Hello
 	boot        int
 	session     int64          // survives reboots
 	stopped     map[int64]bool // stopped epochs; survives reboots
@@ -45,7 +45,7 @@ type sup struct {
 	timer     int
 	killing   bool
 	starting  bool
-	refused   bool // the deadline was too close, so the agent retries the start
+	refused   bool // the pod did not start because its deadline was too near; the agent will retry
 	executing bool
 }
 

@@ -54,7 +54,8 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 	} {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
-			// Each of these bugs breaks safety, so it counts as detected only if two instances of the pod run at the same time.
+			// A bug counts as detected only if two instances of the pod run at the same time. Other failures of the simulation do
+			// not count.
 			caught := func(seed uint64) bool {
 				verdict, _, _ := play(seed, b, false)
 				if !strings.HasSuffix(verdict, "execute") {

@@ -124,7 +124,7 @@ type process struct {
 	on          *machine
 	dead        bool
 	pausedUntil time.Duration
-	risk        float64 // raises the probability of being suspended before a step
+	risk        float64 // a higher value makes the process more likely to be suspended
 }
 
 // modelFaults lists the probability of each fault. The values are chosen randomly for each simulation.
@@ -140,8 +140,8 @@ type snap struct {
 	leaseAt [modelNodes]int64
 	node    int // the node that the pod is bound to
 	epoch   int64
-	stop    int64 // the epoch that was requested to stop
-	stopped int64 // the epoch that was reported as stopped
+	stop    int64 // the epoch of the instance that must stop
+	stopped int64 // the epoch of the instance that a node reported as stopped
 }
 
 type world struct {
@@ -220,8 +220,7 @@ func (w *world) latency() time.Duration {
 	return w.between(200*time.Microsecond, 5*ms)
 }
 
-// commit simulates a transaction. If the callback cond returns true, the callback apply changes the store. Process p then
-// receives the result through the callback done.
+// commit simulates a transaction of process p. The three callbacks check the precondition, change the store, and deliver the result to p.
 func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
 	write := func() (int64, error) {
 		if p.dead { // the store runs inside the coordinator's process, and dies with it
@@ -389,7 +388,7 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// suspend freezes the machine for the duration d. If the argument counted is false, the machine's clock stops too.
+// suspend stops the machine for the duration d. The boolean specifies whether the machine's clock keeps running.
 func (m *machine) suspend(d time.Duration, counted bool) {
 	if m.pausedUntil > m.w.now {
 		return
@@ -414,7 +413,7 @@ func (w *world) chaos() {
 		n.suspend(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
 	}
 	if w.chance(w.f.pause) && !n.paused {
-		n.paused = true // pause only once, so that the total stays below a third of the margin
+		n.paused = true // pause only once, because the protocol tolerates a total pause of only Margin/3
 		n.suspend(w.between(0, Margin(w.ttl)/3), false)
 	}
 	if w.chance(w.f.reboot) {

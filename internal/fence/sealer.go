@@ -15,7 +15,7 @@ type Sealer struct {
 	// avoidUntil is the time until which the scheduler avoids the node after a quarantine. Record.Quarantined can't be used for
 	// this, because a new session clears it.
 	avoidUntil time.Duration
-	// inheritWait is a bug that tests inject.
+	// inheritWait injects a bug for tests: a sealed lease counts as expired immediately.
 	inheritWait bool
 }
 
@@ -38,12 +38,12 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	s.rec, s.revision = rec, revision
 }
 
-// Missing records that the lease was deleted from the store, for example by an operator. The next call of Seal recreates the
-// lease from the last observed record.
+// Missing notifies the sealer that the lease was deleted from the store, for example by an operator. The next call of Seal
+// recreates the lease from the last observed record.
 func (s *Sealer) Missing() { s.revision = 0 }
 
-// Seal returns a record in the state Sealing. The caller must write it with a compare-and-swap on the returned revision. The
-// result ok is false if the lease is not open.
+// Seal returns a record in the state Sealing, or false if the lease is not open. The caller must write the record with a
+// compare-and-swap on the returned revision.
 func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	if s.rec.State != Open {
 		return Record{}, 0, false

@@ -16,22 +16,23 @@ type Action uint8
 
 // The actions of a supervisor.
 const (
-	// Wait means sleep until Step.Until.
+	// Wait tells the caller to sleep until Step.Until.
 	Wait Action = iota
-	// Publish means write Step.At to the fence page as the armed deadline.
+	// Publish tells the caller to write Step.At to the fence page, so that the agent knows the kill timer's deadline.
 	Publish
-	// Arm means set the kill timer to Step.At minus KillLead. If that time has passed, the supervisor is killed immediately.
+	// Arm tells the caller to set the kill timer to Step.At minus KillLead. If that time has passed, the supervisor is killed
+	// immediately.
 	Arm
-	// Term means send the stop signal to the containers. The kill timer stays armed. This action is final.
+	// Term tells the caller to send the stop signal to the containers. The kill timer stays armed. This action is final.
 	Term
-	// Refuse means do not start the pod, because less than MinTimeToStart remains. This action is final.
+	// Refuse tells the caller not to start the pod, because less than MinTimeToStart remains. This action is final.
 	Refuse
 )
 
 // Step is the next action of a supervisor, with its argument.
 type Step struct {
 	Action Action
-	// At is the deadline for Publish and Arm.
+	// At is the pod's deadline. It is set for the actions Publish and Arm.
 	At time.Duration
 	// Until is the time at which to call Next again. It is set for the action Wait.
 	Until time.Duration
@@ -50,8 +51,7 @@ type Step struct {
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// pending is the deadline that the kill timer will be set to next. The field armed is the timer's current deadline. The field
-	// published is the last value written to the fence page.
+	// These fields are the kill timer's next deadline, its current deadline, and the last deadline written to the fence page.
 	pending, armed, published time.Duration
 
 	supervisorFaults
@@ -109,8 +109,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. At least MinTimeToStart must remain before both the deadline of the kill timer
-// and the deadline in the fence page.
+// MayStart reports whether a container may start. It checks the kill timer's deadline and the deadline in the fence page. Both
+// must be at least MinTimeToStart in the future.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
 	if s.stage == ended || page-now < MinTimeToStart {
 		return false

@@ -20,7 +20,7 @@ const cgroupPrefix = "muster-host-"
 
 // hierarchy is a mounted cgroup hierarchy.
 type hierarchy struct {
-	// mount is the mount point. The field own is the directory of this process's cgroup. It is empty if that cgroup is not
+	// mount and own are the paths of the mount point and of this process's cgroup. The second path is empty if the cgroup is not
 	// visible under the mount point.
 	mount, own string
 	// options lists the controllers of a v1 hierarchy. It is empty for v2.
@@ -207,7 +207,7 @@ func remountCgroups() error {
 		case strings.HasPrefix(options, "name="):
 			options = "none," + options
 		}
-		// The kernel refuses to mount a file system on top of itself.
+		// Unmount first, because the kernel refuses to mount the same file system twice at one path.
 		if err := unix.Unmount(h.mount, unix.MNT_DETACH); err != nil {
 			return fmt.Errorf("unmount %s: %w", h.mount, err)
 		}

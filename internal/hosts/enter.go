@@ -76,7 +76,8 @@ func onThread(f func() error) error {
 			done <- f()
 			return
 		}
-		// This is the main thread, which Go never terminates. Keep it locked, so that the recursive call gets another thread.
+		// The callback must not run on the main thread, because Go never terminates that thread. Keep the main thread locked, so
+		// that the recursive call gets another thread.
 		err := onThread(f)
 		runtime.UnlockOSThread()
 		done <- err

@@ -43,9 +43,9 @@ type Net struct {
 	initArgv []string
 	// number is unique among the Nets that this process has created. It is part of the cgroup names.
 	number int64
-	// bridgeNS is the bridge's network namespace. The field links is a netlink connection in that namespace.
+	// bridgeNS is the bridge's network namespace.
 	bridgeNS netns.NsHandle
-	links    *netlink.Handle
+	links    *netlink.Handle // a netlink connection in bridgeNS
 	bridge   int
 
 	mu     sync.Mutex
@@ -65,16 +65,15 @@ type host struct {
 	cut  bool
 	drop float64
 
-	// The remaining fields are set again at each boot. The field init is the host's init process, or nil while the host is
-	// powered off. The process exits when its stdin is closed.
+	// init is the host's init process, or nil while the host is powered off. The process exits when its stdin is closed. Each
+	// boot sets this field and all fields below it.
 	init  *exec.Cmd
 	stdin io.Closer
 	ended chan struct{}
-	// pidfd refers to the init process. The field net is the network namespace of that process, and pidNS is the inode of its PID
-	// namespace.
+	// pidfd refers to the init process.
 	pidfd int
-	net   netns.NsHandle
-	pidNS uint64
+	net   netns.NsHandle // the host's network namespace
+	pidNS uint64         // the inode of the host's PID namespace
 	// groups is empty if this process is not allowed to create cgroups.
 	groups cgroups
 }

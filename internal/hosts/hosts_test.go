@@ -238,7 +238,7 @@ func (n *network) datagrams(from, to string, count int) int {
 		within := time.Second
 		if i < count-1 {
 			if within = 10 * time.Millisecond; i%100 < 99 {
-				continue // read only after every 100 packets, which fit in the socket buffer
+				continue // read in batches of 100 packets; one batch fits in the socket buffer
 			}
 		}
 		_ = in.SetReadDeadline(time.Now().Add(within)) // cannot fail on an open socket
@@ -485,7 +485,7 @@ func TestNoThreadStaysInHostNamespace(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a")
 	var all sync.WaitGroup
-	for range 200 { // enough goroutines that some run on the main thread
+	for range 200 { // start many goroutines, so that some of them run on the main thread
 		all.Go(func() {
 			if err := n.Do("a", func() error { return nil }); err != nil {
 				t.Error(err)

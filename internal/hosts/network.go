@@ -184,7 +184,7 @@ func (n *Net) syncPort(h *host) error {
 	return n.waitForCarrier(h)
 }
 
-// waitForCarrier waits until both ends of a host's link are operational, because earlier packets would be lost. It returns
+// waitForCarrier waits until both ends of a host's link are operational. Packets sent before then would be lost. It returns
 // immediately if either end is administratively down.
 func (n *Net) waitForCarrier(h *host) error {
 	in, err := netlink.NewHandleAt(h.net)
@@ -221,8 +221,8 @@ func (n *Net) LinkUp(name string) error {
 	return n.withEth0(name, "bring up", (*netlink.Handle).LinkSetUp)
 }
 
-// withEth0 calls the callback with n.mu held, and then waits until the link is operational. The second argument describes the
-// operation in error messages.
+// withEth0 applies an operation to a host's eth0 while holding n.mu. It then waits until the link is operational. The second
+// argument describes the operation in error messages.
 func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) error {
 	h := n.host(name)
 	n.mu.Lock()
@@ -327,7 +327,7 @@ func notARP() []expr.Any {
 	}
 }
 
-// random returns expressions that match the given share of packets.
+// random returns nftables expressions that match each packet with the given probability.
 func random(share float64) []expr.Any {
 	return []expr.Any{
 		&expr.Numgen{Register: 1, Modulus: dropResolution, Type: unix.NFT_NG_RANDOM},

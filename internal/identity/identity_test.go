@@ -53,7 +53,7 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{t, key, cert}
 }
 
-// issue returns credentials for p. The two durations specify how far the validity extends into the past and into the future.
+// issue returns credentials for p. The certificate is valid in the interval [now-before, now+after].
 func (a *authority) issue(p Principal, before, after time.Duration) *Credentials {
 	a.t.Helper()
 	key, err := NewKey()

@@ -54,8 +54,8 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
 }
 
-// AnyNode is a DNS name that is included in every node's certificate. The nodes need a common name because Prometheus expects the
-// same server name from all targets of a job.
+// AnyNode is a DNS name that is included in every node's certificate. It exists because Prometheus expects the same server name
+// from all targets of a job.
 const AnyNode = "node.muster.internal"
 
 // AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake.

@@ -11,7 +11,7 @@ type Column struct {
 	Wide bool
 }
 
-// column declares a column of the table for the message M.
+// column declares one table column. M is the protobuf message that each row displays.
 type column[M Message] struct {
 	name string
 	wide bool

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// ConfigMap has values that pods read as environment variables or files.
+// ConfigMap contains values that pods read as environment variables or files.
 var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	Info: Info{
 		Name: "ConfigMap", PluralName: "ConfigMaps", ShortNames: []string{"cm"}, Namespaced: true,
@@ -43,8 +43,8 @@ func withoutUnreadable(annotations map[string]string) map[string]string {
 	return annotations
 }
 
-// checkOverwrite rejects an update without values if the object's stored data is unreadable. Such an object looks empty to
-// clients. A client that wrote the empty object back would destroy the stored data.
+// checkOverwrite rejects an empty update of an object whose stored data is unreadable. Such an object looks empty to clients.
+// Without this check, a client could destroy the data by reading the object and writing it back.
 func checkOverwrite(unreadable string, values int) []spec.FieldError {
 	if values > 0 {
 		return nil

@@ -1,8 +1,8 @@
 // Package kind declares the kinds of objects that users read and write, such as Pod and ConfigMap.
 //
-// Each kind has one file with its names, store family, access roles, validation, protobuf conversion, Kubernetes form and
-// table columns. The store's codec, access control, the API server and the command line all iterate over [All], so a kind
-// without behaviour needs no code outside this directory. docs/extending.md shows how to add a kind.
+// Each kind has one file with its names, store key prefix, access roles, validation, protobuf conversion, Kubernetes form and
+// table columns. The store's codec, access control, the API server and the command line all iterate over [All]. A kind that only
+// stores data therefore needs no code outside this directory. docs/extending.md shows how to add a kind.
 //
 // grpc.go implements the six standard methods of every kind's gRPC service, for servers and for clients.
 package kind
@@ -27,7 +27,7 @@ type Message interface {
 	GetMeta() *musterv1.ObjectMeta
 }
 
-// Info is the part of a declaration that does not depend on Go types.
+// Info contains the properties of a kind that do not depend on its Go type, such as its names and access roles.
 type Info struct {
 	// Name and PluralName are spelled as in the gRPC methods: "ConfigMap" and "ConfigMaps".
 	Name, PluralName string
@@ -43,7 +43,7 @@ type Info struct {
 	Form *manifest.Form
 }
 
-// Roles has the lowest role that may perform each operation. An empty role denies the operation to everyone.
+// Roles specifies the minimum role for each operation. An empty role denies the operation to everyone.
 type Roles struct{ Read, Write, Delete identity.Role }
 
 var defaultRoles = Roles{Read: identity.RoleViewer, Write: identity.RoleEditor, Delete: identity.RoleEditor}

@@ -69,8 +69,7 @@ func nodeStatus(n *musterv1.Node) string {
 	return text
 }
 
-// nodeCause explains a node's verdict. It includes disk problems, because they can be the cause. An agent that can't write to its
-// disk can't open a session.
+// nodeCause explains a node's verdict. It also mentions disk problems, because an agent needs a writable disk to open a session.
 func nodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetFacts().GetCannotStart(); why != "" {

@@ -61,8 +61,9 @@ func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
 	return v.Field(index.(int))
 }
 
-// fieldIndex returns the index of the field in the struct type t that corresponds to f, or -1. A protobuf field that holds
-// objects has a different name for each kind. It is therefore recognized by its type, a message with a field named "meta".
+// fieldIndex finds the protobuf field f in the struct type t, and returns its index or -1. Most fields are matched by name.
+// Fields that contain API objects are matched by type, because their names differ for each kind. Any message with a "meta" field
+// counts as an API object.
 func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
 		switch {

@@ -16,8 +16,8 @@ import (
 // machines.
 const bridgePrefix = "muster-"
 
-// ErrNoUniqueAddress means that no address could be chosen. The machine has no default route, and the number of its usable
-// addresses is not exactly one.
+// ErrNoUniqueAddress means that no address could be chosen. The machine has no default route, and it has either no usable address
+// or several.
 var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
 // Find reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
@@ -42,8 +42,8 @@ func Find(ip netip.Addr) (assigned, connected bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Own returns the address to advertise to other machines. This is the source address of the default route. If there is no default
-// route, the machine must have exactly one usable address, which is returned. Otherwise, the error is ErrNoUniqueAddress.
+// Own returns the address to advertise to other machines. This is the source address of the default route. Without a default
+// route, Own returns the machine's only usable address, or ErrNoUniqueAddress if there are none or several.
 func Own() (netip.Addr, error) {
 	if ip, err := Routed(); err == nil {
 		return ip, nil

@@ -21,11 +21,11 @@ var kubernetesDefaults = map[string]string{
 	"appArmorProfile": `{"type":"Unconfined"}`, // the default on a node without AppArmor
 }
 
-// withoutDefault lists the unsupported fields that have no acceptable value. Volume sources are not listed.
+// withoutDefault lists the fields that muster rejects regardless of their value. Volume sources are not listed.
 var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
 
-// This test fails when Kubernetes adds a field whose default muster rejects. Either accept the default, or add the field to
-// withoutDefault.
+// This test fails if Kubernetes adds a field and muster rejects the field's default value. Either accept that value, or add the
+// field to withoutDefault.
 func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 	tested := 0
 	var visit func(typ reflect.Type, pattern string, table fieldTable)

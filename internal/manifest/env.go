@@ -76,7 +76,7 @@ func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper))
 	}
 }
 
-// mapFieldRef maps the field fieldRef, which selects a field of the pod itself.
+// mapFieldRef maps "fieldRef", a reference to a pod field such as metadata.name.
 func mapFieldRef(m *Mapper, fieldPath *string) {
 	ref, version := m.objectIf("fieldRef", *fieldPath != ""), "v1"
 	if ref == nil {

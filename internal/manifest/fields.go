@@ -16,11 +16,11 @@ import (
 type fieldSupport uint8
 
 const (
-	// supported fields are copied to the decoded object.
+	// supported means that the field is copied to the decoded object.
 	supported fieldSupport = iota + 1
-	// ignored fields are dropped with a warning.
+	// ignored means that the field is dropped with a warning.
 	ignored
-	// nested fields are objects, or lists of objects, whose fields have their own entries in the table.
+	// nested means that the field is an object or a list of objects. Each of its child fields has a separate entry in the table.
 	nested
 )
 
@@ -149,9 +149,8 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether the first path refers to an unsupported volume source, and the second path to the hostPath of
-// the same volume. After an unsupported source is rejected, validation reports that the volume's hostPath is missing. That second
-// error would be misleading.
+// isVolumeSource detects a misleading second error. When a volume's source is rejected as unsupported, validation also reports a
+// missing hostPath for that volume. The function reports whether the two paths belong to such a pair of errors, in that order.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

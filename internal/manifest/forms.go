@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Form is the Kubernetes format of one kind.
+// Form converts the objects of one kind to and from Kubernetes manifests.
 type Form struct {
 	APIVersion, Kind string
 
@@ -98,7 +98,7 @@ func supportedKinds() string {
 	return "supported values: " + strings.Join(quoted, ", ") + `, "List"`
 }
 
-// The forms of the kinds whose Go types are defined in internal/spec.
+// These forms convert the types in internal/spec to and from manifests.
 var (
 	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod) []spec.FieldError {
 		return append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)

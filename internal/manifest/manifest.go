@@ -64,8 +64,8 @@ type Object struct {
 	Value spec.Object
 	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
 	AnyReplicas bool
-	// Errors lists the errors and warnings with their Kubernetes field paths. Once a List has reached MaxErrors, its remaining
-	// items can fail without an entry here. In that case, Decode appends an extra Object of the kind List, which reports the
+	// Errors lists the errors and warnings with their Kubernetes field paths. All items of a List share the limit MaxErrors, so
+	// this slice can be empty for a failed item. In that case, Decode appends an extra Object of the kind List, which reports the
 	// number of omitted errors.
 	Errors []spec.FieldError
 	// ServerFields is nil unless Options.KeepServerFields is set.
@@ -91,7 +91,8 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 		return nil, fmt.Errorf("%s: byte %d is not UTF-8: a manifest is YAML or JSON in UTF-8", source, at)
 	}
 	var objects []Object
-	// The YAML reader loses the last line if that line has no newline and exactly fills its buffer.
+	// Make sure that the text ends with a newline. Otherwise, the YAML reader loses a last line that is exactly as long as the
+	// read buffer.
 	text := io.Reader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff"))))
 	if !bytes.HasSuffix(data, []byte("\n")) {
 		text = io.MultiReader(text, strings.NewReader("\n"))
@@ -165,7 +166,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		return []Object{*o}, false
 	}
 	if opts.KeepServerFields {
-		list.ResourceVersion = "" // "get" prints this field, so it must not cause a warning
+		list.ResourceVersion = "" // do not warn about this field, because it is part of the output of "muster get"
 	}
 	d.reportUnsupported(&list, listFields)
 	items, _ := fields["items"].([]any)
@@ -265,8 +266,8 @@ func (d *decoder) identify(fields map[string]any) bool {
 	return ok
 }
 
-// anyHost allows probes of any address. The coordinator checks the addresses later, because only the coordinator knows the value
-// of --allow-probe-host.
+// anyHost lets probes with any target address pass validation. The coordinator checks the addresses later, because only the
+// coordinator knows the value of --allow-probe-host.
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
 // decode converts one object, given both as JSON text and as parsed fields.

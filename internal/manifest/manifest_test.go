@@ -357,7 +357,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 						fill(v.Elem())
 						e, ok := reflect.TypeAssert[*corev1.Endpoints](v) //nolint:staticcheck // deprecated, but manifests use it
 						if ok && len(e.Subsets) > 0 {
-							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are stored with each address
+							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are lost without an address
 						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
 						d.reportUnsupported(v.Interface(), c.fields())
@@ -370,7 +370,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 							return
 						}
 					}
-					// The change must come from the field itself, not from the presence of its parents.
+					// Setting a field also creates its parent structs. Compare with an object that has only those parents, to see
+					// the effect of the field alone.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
 					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped silently", path)
@@ -387,7 +388,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 	}
 }
 
-// convertWithZeroLeaf converts an object that has the parents of a field but not the field itself.
+// convertWithZeroLeaf converts an object in which a field's parent structs exist, but the field itself is zero.
 func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
@@ -473,8 +474,8 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 	}
 }
 
-// withValidFileKinds replaces the Kind fields in file volumes with valid values. It maps empty and non-empty kinds to different
-// values, so that a change of the field stays visible.
+// withValidFileKinds replaces the Kind fields in file volumes with valid values. An empty Kind and a non-empty Kind get different
+// values, so that the test can still detect a change.
 func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	for _, v := range volumes {
 		if v.Files == nil {

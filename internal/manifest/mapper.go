@@ -22,7 +22,7 @@ type JSON = map[string]any
 type Mapper struct {
 	*pass
 	object JSON   // nil if the object is absent; when encoding, the first write creates it
-	path   string // for error messages, such as "spec.containers[0]"
+	path   string // a path such as "spec.containers[0]", used in error messages
 	parent *Mapper
 	name   string // the key of this JSON object in its parent
 }
@@ -31,8 +31,8 @@ type Mapper struct {
 type pass struct {
 	decoder *decoder   // collects errors; nil when encoding
 	listed  fieldTable // nil unless listing
-	// validating is set if the decoded value is used only for validation. No list items may be dropped then, so that the indexes
-	// in errors match the manifest.
+	// validating is set if the decoded value is used only for validation. Mappings must then keep all list items, so that the
+	// indexes in error messages match the manifest.
 	validating bool
 }
 
@@ -98,8 +98,7 @@ func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	}
 }
 
-// objectIf returns the Mapper of a nested object, or nil if the object is absent. When encoding, it first adds the object if the
-// argument create is true.
+// objectIf returns the Mapper of a nested object, or nil if the object is absent. When encoding, pass true to create the object.
 func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	if create {
 		m.emit(JSON{name: JSON{}})
@@ -110,7 +109,7 @@ func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	return m.Object(name)
 }
 
-// oneOf maps a choice between the named objects. When decoding, it yields the first of these objects that is present in the
+// oneOf maps a set of mutually exclusive objects. When decoding, it yields the first of these objects that is present in the
 // manifest. When encoding, it yields the selected object. When listing fields, it yields all of the objects.
 func (m *Mapper) oneOf(selected string, names ...string) iter.Seq2[string, *Mapper] {
 	return func(yield func(string, *Mapper) bool) {
@@ -129,8 +128,8 @@ func (m *Mapper) Ignore(names string) {
 	}
 }
 
-// emit adds fields to the output, but does not overwrite fields that are already set. It does nothing when decoding. Call it
-// after Field to supply the value to print when Field has omitted a zero value.
+// emit adds fields to the output, but does not overwrite fields that are already set. It does nothing when decoding. Field omits
+// zero values, so call emit after Field if a field must always appear in the output.
 func (m *Mapper) emit(fields JSON) {
 	if !m.encoding() {
 		return

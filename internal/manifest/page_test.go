@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// page is the document that lists the supported fields. Everything after the marker line in it is generated from the mappings.
+// page is the document that lists the supported fields. The text below the marker line is generated from the mapping functions.
 const (
 	page = "../../docs/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
@@ -55,7 +55,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below returns the rows for the given path and for its nested fields. It removes that path from the start of each row's path.
+// below returns the rows for the given path and for its nested fields. The paths in the result are relative to the given path.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -153,8 +153,8 @@ func TestDocsListEveryField(t *testing.T) {
 	}
 }
 
-// supportOf returns the support level of a field. If the table does not list the field, it uses the closest listed parent. It
-// returns false if the field itself is marked as nested.
+// supportOf returns the support level of a field. A field that is not in the table gets its level from its closest listed parent.
+// The boolean is false if the field itself is marked as nested.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := table[at]; {

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unmarshalStrict unmarshals the JSON text j into the target. The map v must be the parsed form of j. The method reports unknown
-// fields and wrong types with their paths. It returns false if the target is unusable.
+// unmarshalStrict unmarshals JSON into the target, and records an error for each unknown field or wrong type. It needs the same
+// JSON both as text (j) and as a parsed map (v). It returns false if the target is unusable.
 func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	before := *d.counts
 	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
@@ -146,7 +146,7 @@ func (d *decoder) checkBase64(path string, v any) bool {
 	return is
 }
 
-// unmarshalError returns a readable message for a type with a custom UnmarshalJSON method.
+// unmarshalError converts an error from the UnmarshalJSON method of type t to a readable message.
 func unmarshalError(t reflect.Type, err error) string {
 	switch t.Name() {
 	case "Quantity":
@@ -222,7 +222,7 @@ func jsonFields(t reflect.Type) (fields []field) {
 func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type) {
 	message := "unknown field"
 	if d.full() {
-		known = nil // the error will be omitted, so skip the search for a suggestion
+		known = nil // the error limit has been reached, so a suggestion would not be shown
 	}
 	if near := closestName(name, slices.Sorted(maps.Keys(known))); near != "" {
 		message += fmt.Sprintf("; did you mean %s?", near)

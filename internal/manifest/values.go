@@ -53,7 +53,7 @@ func timestamp(t time.Time) any {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-// wholeSeconds rounds d up to whole seconds. If a probe has sub-second timings, an annotation on its pod keeps the exact values.
+// wholeSeconds rounds d up to whole seconds. Sub-second probe timings are not lost, because a pod annotation stores the exact values.
 func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
 // seconds is like Field, but maps a duration to a number of whole seconds. It rejects numbers that do not fit in 32 bits, because

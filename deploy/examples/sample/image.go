@@ -25,7 +25,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// imageHost + imagePath is the image name in the examples. The host does not exist, so nodes must import the image or use a mirror.
+// imageHost and imagePath form the image name that the examples use. This registry does not exist, so nodes must import the image
+// or use a mirror.
 const imageHost, imagePath = "registry.example.com", "/sample:1"
 
 // ownImage returns an image whose only file is this program, as /bin/sample.

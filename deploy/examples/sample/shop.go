@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// dialService connects to the named port of a Service in $NAMESPACE, which it finds with an SRV lookup. Normally, the lookup
-// returns the Service's virtual address and port. On a node without virtual addresses, it returns the pods and their ports.
+// dialService connects to the named port of a Service in $NAMESPACE. It uses an SRV lookup, which normally returns the Service's
+// virtual address and port. On a node without virtual addresses, the lookup returns the pods and their ports.
 func dialService(ctx context.Context, service, port string) (net.Conn, error) {
 	_, targets, err := resolver().LookupSRV(ctx, port, "tcp", service+"."+os.Getenv("NAMESPACE")+".svc.cluster.local.")
 	if err != nil {
