@@ -157,7 +157,7 @@ func (c *initConfig) isolate(child *syscallList) error {
 	if err := stopPropagation(); err != nil {
 		return err
 	}
-	if c.pids != pidsOfNode || c.isolation == IsolationFull { // mounting the host's /proc again would require root
+	if c.pids != pidsOfNode || c.isolation == IsolationFull { // only root may mount a /proc for the host's PID namespace
 		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
 	if c.Image == nil {
