@@ -65,8 +65,9 @@ func (a *address) update(local netip.Addr) bool {
 
 // shouldFollow reports whether the local address of a connection should replace the node's address.
 //
-// The node keeps an address that is still on a connected link, because a machine with several addresses may use a different one
-// for each coordinator. It never switches to loopback, which other nodes cannot reach, or between IPv4 and IPv6.
+// The node keeps its address while the network interface with that address is connected. A different local address alone is no
+// reason to switch, because a machine may reach each coordinator from a different address. The node never switches to a loopback
+// address, which other nodes cannot reach. It also never switches between IPv4 and IPv6.
 func shouldFollow(now, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == now.Is4()
 }
@@ -106,7 +107,8 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	return ip, nil
 }
 
-// followAddress receives the local address of each new session. If the node's address changes, it updates all affected parts.
+// followAddress is called with the local address of each new session. If that becomes the node's new address, followAddress
+// passes it to the parts of the agent that use it.
 func (a *Agent) followAddress(ip netip.Addr) {
 	if !a.address.update(ip) {
 		return

@@ -292,7 +292,7 @@ func (a *Agent) serve(ctx context.Context) error {
 	}
 	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run)
 	if a.images.mode == spec.ImagesRun {
-		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the first session reports the inventory
+		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the inventory must be ready for the first session
 		start(a.runImageStore, a.standby.Run)
 		g.Go(func() error { return a.inventory.run(ctx, a.runtime.Images(), a.standby.Keeps) })
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // imageMode describes how a node treats images. The mode is "run", "ignore" or "refuse". If the node refuses images because it
-// cannot run them, the field reason explains why.
+// cannot run them, imageMode.reason explains why.
 type imageMode struct{ mode, reason string }
 
 // refusal returns the reason why the node refuses images, or "" if it runs or ignores them.
@@ -23,8 +23,8 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages determines the image mode from the --images setting. The parameter works is false if the runtime cannot run
-// images. The parameter reason then contains the explanation.
+// resolveImages determines the image mode from the --images setting. The other two arguments state whether the runtime can run
+// images and, if not, why.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

@@ -21,8 +21,8 @@ const (
 	// inventoryPause is the minimum time between two updates of the inventory. Changes within that time are reported together,
 	// because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
-	// noSpaceTime is how long a node declines an image after the image did not fit on its disk. The node accepts the image again
-	// sooner if the free space grows by freedEnough bytes.
+	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk. The report
+	// ends early if the free space grows by freedEnough bytes.
 	noSpaceTime = 5 * time.Minute
 	freedEnough = 2 * minFree
 )
@@ -32,7 +32,7 @@ type inventory struct {
 	// free returns the free bytes of the store's file system.
 	free  func() uint64
 	event func(warning bool, reason, message string)
-	// changed is notified when the method report would return a different result.
+	// changed is notified when the result of report() changes.
 	changed chan struct{}
 
 	mu      sync.Mutex
@@ -40,8 +40,7 @@ type inventory struct {
 	noSpace []failedPull // oldest first
 }
 
-// failedPull is a pull that ran out of disk space. The field free is the number of bytes that were free after the pull's files
-// were deleted.
+// failedPull is a pull that ran out of disk space. It records how many bytes were free after the pull's files were deleted.
 type failedPull struct {
 	image string
 	at    time.Time

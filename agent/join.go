@@ -118,8 +118,8 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	}
 	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
 	c.requests++
-	// A wrong CA must be recognized, because retrying cannot fix it. gRPC turns handshake errors into plain text, so capture the
-	// original error during the handshake.
+	// Detect identity.ErrWrongCA during the TLS handshake, because gRPC later turns the error into plain text. The caller needs
+	// this error to know that retrying is useless.
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	verify := cfg.VerifyConnection
@@ -162,9 +162,9 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	return nil
 }
 
-// replace replaces a certificate that coordinators no longer accept. An expired certificate is renewed with its own key. To
-// replace a revoked certificate, the node needs the join token. The parameter last is the error that ended the previous session,
-// or nil.
+// replace gets a new certificate if the current one has expired or was revoked. After expiry, the node authenticates with its
+// existing key. After revocation, it needs the join token. The second argument is the error that ended the previous session, or
+// nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,8 +188,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// Certificates from older coordinators lack the DNS name that Prometheus verifies. Renew such a certificate early, but only
-	// once after each start of the agent.
+	// Prometheus checks for a DNS name that is missing in certificates from older coordinators. Renew such a certificate early,
+	// but only once after each start of the agent.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine

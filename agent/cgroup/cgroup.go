@@ -135,8 +135,8 @@ func (m *Manager) hasV2Builtin(name string) bool {
 	return err == nil
 }
 
-// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy is mounted several times,
-// mounts below /sys/fs/cgroup are preferred. If there is still a choice, the last mount is used.
+// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy is mounted several times, its
+// last mount under /sys/fs/cgroup is used. If it has no mount there, its last mount elsewhere is used.
 func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 	const usual = "/sys/fs/cgroup"
 	better := func(old, point string) string {
@@ -285,8 +285,8 @@ func (m *Manager) List() ([]string, error) {
 	return slices.Sorted(maps.Keys(names)), nil
 }
 
-// Sweep calls the function wanted for each pod group. If the result is false, Sweep kills the group's processes and removes the
-// group. The timeout applies separately to each kill and each removal. Sweep continues after an error.
+// Sweep removes each pod group for which wanted(name) is false. It kills the group's processes first. The timeout applies
+// separately to each kill and each removal. Sweep continues after an error.
 func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (removed []string, err error) {
 	names, err := m.List()
 	if err != nil {

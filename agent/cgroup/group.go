@@ -28,8 +28,8 @@ type Group struct {
 type Limits struct {
 	// MilliCPU is the CPU limit in thousandths of a core. It becomes a quota of at least 1 ms per 100 ms.
 	MilliCPU int64
-	// CPURequest sets the CPU weight, in thousandths of a core. It defaults to MilliCPU. It is ignored if the cpu controller is
-	// unavailable.
+	// CPURequest is the CPU request in thousandths of a core. It determines the group's CPU weight, and defaults to MilliCPU. It
+	// is ignored if the cpu controller is unavailable.
 	CPURequest int64
 	// MemoryBytes is the memory limit. Setting it also disables swap.
 	MemoryBytes int64
@@ -37,7 +37,7 @@ type Limits struct {
 	PIDs int64
 }
 
-// Child returns the named child of g, which need not exist.
+// Child returns the named child of g. The child's cgroup does not have to exist.
 func (g Group) Child(name string) Group {
 	child := Group{Dirs: make(map[string]string, len(g.Dirs))}
 	for c, dir := range g.Dirs {
@@ -108,7 +108,7 @@ func quota(milliCPU int64) int64 {
 // ErrUnavailable if a nonzero limit needs a controller that is unavailable.
 func (g Group) Limit(l Limits) error { return g.limit(l, false) }
 
-// limit implements Limit. If isNew is true, the group has no limits yet, and the writes that remove a limit are skipped.
+// limit implements Limit. isNew means that the group was just created, so there are no old limits to remove.
 func (g Group) limit(l Limits, isNew bool) error {
 	for _, wanted := range []struct {
 		controller, text string
@@ -195,7 +195,7 @@ func (g Group) Unlimit(children ...string) error {
 	}
 	for _, name := range append([]string{"."}, children...) {
 		if limit, _ := readFile(filepath.Join(dir, name, file), make([]byte, 64)); strings.HasPrefix(string(limit), none) {
-			continue // a write is expensive: the kernel checks the limits of all cgroups on the machine
+			continue // already unlimited; skip the write, which makes the kernel check every cgroup on the machine
 		}
 		if failed := write(filepath.Join(dir, name), file, none); !isGone(failed) {
 			err = errors.Join(err, failed)

@@ -108,7 +108,7 @@ func start(t *testing.T, g Group, script string) (cmd *exec.Cmd, output io.Reade
 	return cmd, output
 }
 
-// until waits for the function ok to return true. It fails the test after 10 s.
+// until waits until ok() returns true. It fails the test after 10 s.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
@@ -177,7 +177,7 @@ func TestAQuotaThrottles(t *testing.T) {
 	cpu, _, err := container.Usage()
 	took := time.Since(begin)
 	t.Logf("CPU %v in %v", cpu, took)
-	// Allow extra time for an incomplete period and for scheduler granularity.
+	// The kernel enforces the CPU quota per 100 ms period, and not precisely. Allow some extra CPU time for that.
 	if most := took/10 + 100*time.Millisecond; err != nil || cpu > most {
 		t.Errorf("used %v in %v, %v; want at most %v", cpu, took, err, most)
 	}

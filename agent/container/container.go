@@ -89,7 +89,7 @@ type Runtime interface {
 	Close() error
 }
 
-// Conn is a connection to a pod's port that supports half-close.
+// Conn is a connection to a pod's port. CloseWrite closes only the sending side.
 type Conn interface {
 	io.ReadWriteCloser
 	CloseWrite() error
@@ -166,8 +166,8 @@ type PodConfig struct {
 	HostNetwork, HostPID, HostIPC bool
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
-	// UserNamespace runs containers with an image in a user namespace, so that their root user is unprivileged on the node. It
-	// requires IsolationFull and cannot be combined with HostPID.
+	// UserNamespace gives the pod a user namespace, so that root in a container is unprivileged on the node. Only containers that
+	// have an image run in this namespace. The option requires IsolationFull and cannot be combined with HostPID.
 	UserNamespace bool
 	// Resolv is the content of the pod's /etc/resolv.conf. If it is empty, the node's configuration is used.
 	Resolv string
@@ -204,7 +204,7 @@ type PodVolume struct {
 type Limits struct {
 	// MilliCPU is the CPU limit in thousandths of a core.
 	MilliCPU int64
-	// CPURequest sets the cgroup's CPU weight. It is in thousandths of a core.
+	// CPURequest is the CPU request in thousandths of a core. It determines the cgroup's CPU weight.
 	CPURequest int64
 	// MemoryBytes is the memory limit.
 	MemoryBytes int64
@@ -236,9 +236,9 @@ type ContainerConfig struct {
 	Env []string
 	// WorkingDir is the absolute path of the working directory. If the container's image lacks the directory, the runtime creates it.
 	WorkingDir string
-	// UID and GID select the container's user. For a host command, both may be -1, which selects the agent's user. If the
-	// container has an image, they are IDs inside the container. With IsolationUser, no other IDs exist in such a container, and
-	// Groups is ignored.
+	// UID and GID select the container's user and group. In a container without an image, both may be -1, which selects the
+	// agent's user. In a container with an image, they are the IDs that the container sees. Under IsolationUser, a container with
+	// an image has only this user and this group, so Groups is ignored.
 	UID, GID int
 	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
 	// With the other isolation levels, the container has a private /tmp, but mounts with a target below /tmp are still visible.
@@ -261,8 +261,9 @@ type ContainerConfig struct {
 
 // Mount makes a host path or a volume available at the absolute container path Target.
 type Mount struct {
-	// Source is an absolute host path. It is empty if Volume is set. The optional field Within names an ancestor directory of
-	// Source. Symlinks in Source must not lead out of that directory.
+	// Source is an absolute host path. It is empty if Volume is set.
+	//
+	// Mount.Within is optional. It is a directory that contains Source. Symlinks in Source must not lead out of that directory.
 	Source, Within string
 	// Volume is the name of one of the pod's volumes.
 	Volume string
@@ -338,7 +339,7 @@ type Interaction struct {
 	// Stdin is the command's input, and may be nil. If a Read call is still blocked when the command exits, the call is not
 	// interrupted. Any data that it returns later is discarded.
 	Stdin io.Reader
-	// Stdout and Stderr are each written by one goroutine. A blocked writer blocks the command.
+	// Stdout and Stderr receive the command's output. One goroutine writes to each. If a Write call blocks, the command blocks too.
 	Stdout, Stderr io.Writer
 	// Sizes delivers changes of the terminal size, and may be nil. A size that is already queued is applied before the command starts.
 	Sizes <-chan TerminalSize

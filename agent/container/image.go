@@ -15,15 +15,16 @@ var (
 	ErrImageInUse = errors.New("image is in use")
 )
 
-// Images is a runtime's image store. All methods are safe for concurrent use. A reference is written as in a manifest: "nginx",
-// "example.com/team/app:1.2" or "app@sha256:…".
+// Images is a runtime's image store. All methods are safe for concurrent use. Image references have the same form as in a pod
+// spec: "nginx", "example.com/team/app:1.2" or "app@sha256:…".
 type Images interface {
-	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing. If the image was
-	// pulled with a pod's secret, auth must contain a credential that the registry has accepted for this image. Otherwise the
-	// image counts as missing.
+	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing.
+	//
+	// An image that was pulled with a pod's secret is private. Find treats a private image as missing, unless auth contains a
+	// credential that the registry has already accepted for that image.
 	Find(ctx context.Context, ref string, auth []DockerConfig) (Image, error)
 	// Pull resolves a reference at its registry, and downloads and unpacks the missing layers. It first tries the matching
-	// credentials in auth, and then the node's credentials. The callback progress may be nil, and must not block.
+	// credentials in auth, and then the node's credentials. The progress callback may be nil, and must not block.
 	Pull(ctx context.Context, ref string, auth []DockerConfig, progress func(PullProgress)) (Image, error)
 	// Import stores the images from a tar archive. The archive must come from "docker save" or use the OCI layout. It may be
 	// compressed with gzip or zstd.
@@ -79,7 +80,7 @@ type ImageConfig struct {
 type Layers struct {
 	// Dir is the absolute path of the directory that contains the layers of all images.
 	Dir string
-	// Names lists the image's 1 to 500 layer directories in Dir, top layer first. A name has at most 6 characters, because mount
-	// options are limited to 4 KiB.
+	// Names lists the image's layer directories in Dir, top layer first. There are 1 to 500 layers. Each name has at most 6
+	// characters, so that all names fit into the 4 KiB of mount options.
 	Names []string
 }

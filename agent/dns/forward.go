@@ -99,7 +99,7 @@ func (f *forwarder) resolvers() []string {
 	if err == nil && info.ModTime().Equal(f.modTime) {
 		return f.servers
 	}
-	f.modTime, f.servers = time.Time{}, nil // after an error, the next check retries
+	f.modTime, f.servers = time.Time{}, nil // clear modTime, so that the next check reads the file again if this read fails
 	if err != nil {
 		return nil
 	}

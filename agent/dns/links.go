@@ -9,12 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxLinkBytes limits the total size of a container's environment variables for Services. It is enough for about 120 Services.
-// Kubernetes has no such limit, and there every exec fails with E2BIG if the namespace has too many Services.
+// maxLinkBytes limits the total size of the Service environment variables in a container. It is enough for about 120 Services.
+// Without a limit, too many Services would make every exec fail with E2BIG, as happens in Kubernetes.
 const maxLinkBytes = 32 << 10
 
 // ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value". It adds Services in the order
-// of their names, and stops before the total size exceeds 32 KiB. The second result is false before the first full update.
+// of their names, and stops before the total size exceeds 32 KiB. The second result is false until Update has received the full
+// list of Services.
 func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -31,8 +32,9 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// serviceLinks returns the environment variables that the kubelet would set for a Service. If the Service has no working cluster
-// IP, it returns only the NAME_SERVICE_* variables. These then contain the Service's DNS name and the ports of its pods.
+// serviceLinks returns the environment variables that the kubelet would set for a Service. For a Service without a working
+// cluster IP, only the NAME_SERVICE_* variables are returned. In that case the host is the Service's DNS name, and the ports are
+// the pods' ports.
 func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
 	if len(r.Ports) == 0 {
 		return nil

@@ -35,17 +35,17 @@ const (
 // Names stores the cluster's Services and their endpoints. It is safe for concurrent use.
 type Names struct {
 	mu sync.RWMutex
-	// known is set after the first full update.
+	// known is true once Update has received the full list of Services.
 	known bool
 	// virtual is true if cluster IPs work on this node.
 	virtual bool
-	// The map all stores the Services, keyed by namespace and then by name.
+	// Services are keyed by namespace and then by name.
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries.
 	hosts map[netip.Addr]string
 }
 
-// NewNames returns an empty Names. Queries fail with SERVFAIL until the first full update.
+// NewNames returns an empty Names. Queries fail with SERVFAIL until Update has received the full list of Services.
 func NewNames() *Names {
 	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr]string{}}
 }
@@ -144,7 +144,7 @@ type lookupResult struct {
 	alias string
 	// virtual means that SRV records point to the Service itself instead of its pods.
 	virtual bool
-	// The field addresses is the source of the A and AAAA records. The field ports is the source of the SRV records.
+	// These fields contain the data for the A and AAAA records (addresses) and for the SRV records (ports).
 	addresses []spec.Endpoint
 	ports     []port
 }

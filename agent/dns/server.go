@@ -214,7 +214,7 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 		return packets, conns, nil
 	}
 	packets, conns, err := both(Port)
-	for range 10 { // a free UDP port may be in use for TCP, so retry
+	for range 10 { // the kernel picks a free UDP port, but the same TCP port may be taken, so retry
 		if err == nil || !at.AnyPort {
 			break
 		}
@@ -329,7 +329,7 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	}
 }
 
-// maxAliases limits a chain of ExternalName Services, which may be a loop.
+// maxAliases limits how many ExternalName Services are followed for one query, because they may point to each other in a loop.
 const maxAliases = 8
 
 // followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the records of the CNAME's target,
@@ -347,7 +347,7 @@ func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
 		next := question.Copy()
 		next.Question[0].Name = alias.Target
 		if s.resolve(ctx, next, reply); len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
-			reply.Rcode = dns.RcodeSuccess // the alias is valid even if no resolver answers for its target
+			reply.Rcode = dns.RcodeSuccess // return the CNAME record even if the lookup of its target failed
 		}
 	}
 }

@@ -39,8 +39,8 @@ type Config struct {
 	// Listen is the guard's TCP address. If a guard is already running, it switches to this address. If the port is 0 and the
 	// host is unchanged, the guard keeps its current port.
 	Listen string
-	// Loopback must be set if the node has a loopback address. The guard then reserves a node number, from which pod addresses
-	// are derived.
+	// Loopback must be true if the node's address is a loopback address. The guard then reserves a node number N, and the node's
+	// pods use the addresses 127.77.N.x.
 	Loopback bool
 	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
@@ -189,7 +189,7 @@ func request(ctx context.Context, conn net.Conn, line string) (string, error) {
 	return strings.TrimPrefix(rest, " "), nil
 }
 
-// launch starts a guard in a new session and waits until it is ready.
+// launch starts a guard as a detached process (setsid) and waits until it is ready.
 func (c *Client) launch(ctx context.Context) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -246,16 +246,16 @@ func (c *Client) Page() *supervisor.MappedPage {
 	return c.page
 }
 
-// Expired reports whether a fenced pod's kill timer has fired. The pod is identified by its index in the fence page and its
-// epoch. Expired implements process.Fence.
+// Expired implements process.Fence. It reports whether a fenced pod's kill timer has fired. The slot is the pod's index in the
+// fence page.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page.Expired(slot, epoch)
 }
 
-// Run replaces the guard whenever the guard dies or stops responding, until ctx is done. It passes the result of each attempt to
-// the callback, and retries if the attempt failed.
+// Run monitors the guard until ctx is done. If the guard dies or stops responding, Run starts a new one, and retries if that
+// fails. The callback receives the result of each try.
 func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	pause := 100 * time.Millisecond
 	for outdated := c.outdated(); ; outdated = false {
@@ -279,11 +279,10 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	}
 }
 
-// monitor blocks until the guard exits, the guard is stuck, or ctx is done. EOF on the long-lived connection shows that the guard
-// has exited.
+// monitor blocks until the guard exits, the guard is stuck, or ctx is done. It detects an exit by EOF on its connection to the guard.
 //
-// If outdated is true, monitor kills the guard, but not before the first ping. This delay lets the agent open a session first.
-// The coordinator then has no reason to query the guard during the replacement.
+// If the guard is outdated, monitor kills it so that it is replaced. It waits one ping interval first, to let the agent connect
+// to the coordinator. While the agent is connected, the coordinator does not need the guard.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec

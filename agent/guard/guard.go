@@ -34,8 +34,8 @@ const (
 	defaultLinger = 30 * time.Second
 	// checkInterval is how often the guard checks the agent and the pods.
 	checkInterval = time.Second
-	// statusTimeout limits the lifetime of a TCP connection, and maxStatusConns limits their number. At the limit the oldest
-	// connection is closed, since it has already received the status.
+	// These constants limit the lifetime and the number of TCP connections that read the guard's status. If there are too many
+	// connections, the oldest is closed, since it has already received the status.
 	statusTimeout  = 500 * time.Millisecond
 	maxStatusConns = 512
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
@@ -71,7 +71,8 @@ type server struct {
 }
 
 // RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles the subcommand "guard",
-// and passes the other subcommands to supervisor.Main. The parameter self is the part of the command line that comes before args.
+// and passes the other subcommands to supervisor.Main. The full command line is append(self, args...), and args[0] is the
+// subcommand.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -157,12 +158,12 @@ type pod struct {
 // podCache caches the pod records of the data directory.
 type podCache struct {
 	pods []pod
-	// modTime is the directory's modification time when it was read. Zero forces another read.
+	// modTime is the modification time of the pods directory at the last read. If it is zero, the directory is read again.
 	modTime time.Time
 }
 
-// mtimeGranularity allows for coarse file timestamps: two changes within this interval may get the same modification time. The
-// cache therefore relies on a modification time only if it is older than this.
+// mtimeGranularity is the assumed precision of file timestamps. Two changes within this interval may get the same modification
+// time, so the cache trusts only modification times that are at least this old.
 const mtimeGranularity = time.Second
 
 // list returns all pods. It rereads the records only if a pod directory was added, removed or recreated.
@@ -246,9 +247,11 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce checks the pods whose fence is best-effort, which means that the kernel does not enforce it. Such a pod is killed if
-// its deadline has passed or its supervisor has died. enforce first kills the supervisors of all these pods, which stops most
-// processes. The slow search for the remaining processes comes afterwards.
+// enforce kills the fenced pods whose deadline has passed or whose supervisor has died. It handles only pods with a best-effort
+// fence, because the kernel kills the others.
+//
+// It first kills the supervisors of all affected pods, which stops most processes quickly. Then it does the slow search for the
+// remaining processes.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {

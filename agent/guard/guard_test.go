@@ -269,7 +269,7 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second)) // enough for a busy machine, but not for serving the connections one by one
+	conn.SetDeadline(time.Now().Add(5 * time.Second)) // expires if the guard serves its connections one at a time
 	got, err := io.ReadAll(conn)
 	if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 		t.Errorf("got %q, %v, %v", got, err, perr)

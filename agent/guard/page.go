@@ -26,7 +26,7 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("ftruncate", err)
 	}
-	// Seal the size, because truncation would crash every process that has the page mapped.
+	// Forbid changes of the size, because truncation would crash every process that has mapped the page.
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("seal page", err)
@@ -53,7 +53,7 @@ func pageOf(s supervisor.SupervisorRecord) int {
 		if err != nil {
 			continue
 		}
-		if s.Alive() && supervisor.CheckPage(fd) == nil { // Alive is checked after the open, in case the PID was reused
+		if s.Alive() && supervisor.CheckPage(fd) == nil { // check Alive after opening the file, to detect a reused PID
 			return fd
 		}
 		unix.Close(fd)

@@ -1,7 +1,7 @@
 // Package health turns the results of a probe into a verdict. It applies the success and failure thresholds and decides when the
 // probe may run, following sections 4 and 5 of docs/probes.md.
 //
-// The package is pure. agent/prober supplies the results, and agent/pod acts on the verdict.
+// The package does no I/O. Package agent/prober supplies the results, and package agent/pod acts on the verdict.
 package health
 
 import (

@@ -47,8 +47,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Record types and sizes.
 const (
-	recordText    = 1 // uint16 length, then the text; texts are numbered from firstText
-	recordProbe   = 2 // pod UID and container (each a uint32 text number), then the kind; probes are numbered from 0
+	recordText    = 1 // a string with a uint16 length prefix; text records are numbered from firstText
+	recordProbe   = 2 // two uint32 references to text records (pod UID, container) and the probe kind; numbered from 0
 	recordAttempt = 3
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
 	// durations (elapsed, CPU, lag), and one byte for outcome and result.
@@ -88,9 +88,9 @@ type File struct {
 	head         [3]byte
 }
 
-// OpenFile opens or creates a history file of at most size bytes. An existing file of another size is converted, and damaged
-// blocks are skipped. An unusable file is renamed to PATH.newer or PATH.damaged and replaced with an empty one. All these cases
-// are logged.
+// OpenFile opens or creates a history file with the given maximum size in bytes. An existing file is resized if necessary, and
+// its damaged blocks are skipped. An unusable file is renamed to PATH.newer or PATH.damaged and replaced with an empty one. All
+// these cases are logged.
 func OpenFile(path string, size int64, log *slog.Logger) (*File, error) {
 	if size < MinFile || size > MaxFile {
 		return nil, fmt.Errorf("size of the history: %d, must be %d to %d", size, MinFile, MaxFile)
@@ -365,8 +365,8 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text returns the number that identifies the string s in the current block. It adds a text record if the block does not contain
-// s yet. If s is probe output and would exceed the block's limit maxTexts, it returns lostOutput instead.
+// text returns the number of the text record for s in the current block, and adds the record if it is missing. A block stores at
+// most maxTexts bytes of probe output. If s is probe output and does not fit, the result is lostOutput.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -410,8 +410,9 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older finds the newest block whose sequence number is less than the given limit. A limit of 0 means no limit. It returns the
-// probe's attempts in that block, and the block's sequence number. The returned number is 0 if there is no such block.
+// older returns a probe's attempts from one block, and that block's sequence number. It picks the newest block whose number is
+// less than the first argument. If that argument is 0, it picks the newest block of all. The returned number is 0 if there is no
+// such block.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 // QueueSize limits the number of attempts that are queued for one Follow call. If the queue is full, its oldest attempt is dropped.
 const QueueSize = 256
 
-// follower is the state of one Follow call. The mutex History.mu protects the fields waiting and dropped.
+// follower is the state of one Follow call. History.mu protects follower.waiting and follower.dropped.
 type follower struct {
 	match   func(spec.ProbeID) bool
 	more    chan struct{}
@@ -18,10 +18,11 @@ type follower struct {
 	dropped uint64
 }
 
-// Follow streams new probe attempts until ctx ends or the callback take fails. The function match selects the probes, and must not block.
+// Follow streams the new attempts of each probe for which match() returns true. match() must not block. Follow returns when ctx
+// ends or take() fails.
 //
-// The callback take receives the attempts in batches. The first batch is empty and signals that the subscription is active. Each
-// batch comes with the number of attempts that were dropped because the callback was too slow.
+// The attempts are passed to take() in batches. The first batch is empty and signals that the subscription is active. Each batch
+// comes with the number of attempts that were dropped because take() was too slow.
 func (h *History) Follow(
 	ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error,
 ) error {

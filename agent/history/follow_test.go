@@ -16,8 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// whileFollowing runs f while a Follow call watches the probes of pod "u". After its first call, Follow's callback blocks until
-// it can receive from the channel gate.
+// whileFollowing runs f while a Follow call watches the probes of pod "u". Every batch except the first is blocked until f sends
+// on the gate channel or closes it.
 func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
 		close(gate)
 		h.Add(id, at(1))
 		h.Add(spec.ProbeID{PodUID: "other", Container: "c", Kind: spec.Liveness}, at(2))
-		h.Forget(id) // following must continue after Forget
+		h.Forget(id) // Forget must not end the subscription
 		synctest.Wait()
 		h.Add(id, at(3))
 	})

@@ -14,8 +14,9 @@ import (
 const (
 	// RingSize is the number of attempts per probe that are kept in memory.
 	RingSize = 32
-	// MaxOutput limits the stored output of one attempt. MaxOutputs limits the total size of all distinct outputs in memory. Both
-	// limits are in bytes.
+	// MaxOutput limits the stored output of one attempt, in bytes.
+	//
+	// MaxOutputs limits the total size of all distinct outputs in memory, in bytes.
 	MaxOutput, MaxOutputs = 1 << 10, 16 << 20
 )
 

@@ -37,11 +37,11 @@ func duration(us uint32) time.Duration {
 
 // ring is a ring buffer of one probe's latest attempts.
 type ring struct {
-	// entries grows until its length is RingSize. From then on, the field next is the index of the oldest entry.
+	// entries grows until its length is RingSize. From then on, entries[next] is the oldest entry.
 	entries []entry
 	// instances lists the instance IDs that entries refer to, oldest first.
 	instances []string
-	// cpu is the total CPU time of the attempts whose CPU time is known. The field measured counts these attempts.
+	// cpu is the sum of the CPU times of all measured attempts. ring.measured is the number of these attempts.
 	cpu      time.Duration
 	measured uint32
 	next     uint8
@@ -57,7 +57,8 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add appends an entry. If the ring is full, add overwrites the oldest entry and returns the number that identifies that entry's output.
+// add appends an entry. If the ring is full, add overwrites the oldest entry. It then returns that entry's output ID, so that the
+// caller can release the output.
 func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)

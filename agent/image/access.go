@@ -2,12 +2,12 @@ package image
 
 import "slices"
 
-// access is a list of keys. A caller that has one of the keys may use a stored image name or layer without contacting a registry.
-// A key is either "*" (everyone) or the ID of a pull secret. For a layer, a key can also be a repository name. An access list is
-// never modified in place.
+// access lists who may use a stored image name or layer without contacting a registry. Its elements are called keys. A key is "*"
+// (everyone), the ID of a pull secret, or, for layers only, a repository name. The list is never modified in place.
 //
-// Digests are not secret, so any registry can serve a manifest that lists the layers of a private image. A pull therefore reuses
-// a layer only if the pull has one of the layer's keys. Otherwise it must download the layer.
+// Layers need such a list because their digests are not secret. An attacker could publish an image that refers to the layers of a
+// private image. A pull therefore reuses a stored layer only if it has one of the layer's keys. Otherwise it must download the
+// layer.
 type access []string
 
 const (

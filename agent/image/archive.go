@@ -17,11 +17,12 @@ import (
 )
 
 const (
-	// maxArchiveFiles and maxArchiveName limit the memory for an archive's table of contents.
+	// maxArchiveFiles and maxArchiveName limit the number of files in an archive and the length of each name. All names are kept
+	// in memory.
 	maxArchiveFiles = 50_000
 	maxArchiveName  = 512
-	// maxArchiveLinks limits how many links are followed to open a file in an archive. "docker save" stores a repeated layer as a
-	// single link.
+	// maxArchiveLinks limits how many links are followed to open a file in an archive. "docker save" uses links for duplicate
+	// layers, but one step is enough for those.
 	maxArchiveLinks = 8
 )
 

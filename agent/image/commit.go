@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// naming is the name that a pull or an import gives to an image.
+// naming describes a name to assign to an image after a pull or an import.
 type naming struct {
 	ref registry.Reference
 	// digest is the digest of the top-level manifest, if there is one.
@@ -26,7 +26,7 @@ type naming struct {
 	imported bool
 }
 
-// changes returns the index entries that must be added or updated to make the name n refer to the image with the given ID.
+// changes returns the index entries to add or update, so that the name n refers to the given image ID.
 func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEntry {
 	changed := map[string]nameEntry{}
 	byDigest := n.ref.Repository() + "@" + n.digest
@@ -44,7 +44,7 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		set(byDigest, false) // not marked as imported: garbage collection may delete the image once it loses its tag
+		set(byDigest, false) // only the tag protects an imported image from garbage collection, not the digest
 	}
 	set(n.ref.String(), n.imported)
 	return changed

@@ -159,7 +159,7 @@ func TestKillAtAnyMomentLeavesNoPartialImage(t *testing.T) {
 		eventually(t, "the child process ends", func() bool { return !hasProcessIn(s.layersDir) })
 
 		s = must(New(s.cfg))
-		equal(t, "files", treeOf(t, s, pullImage(t, s, ref).ID), want) // the pull reuses existing layers, so a partial layer would show here
+		equal(t, "files", treeOf(t, s, pullImage(t, s, ref).ID), want) // fails if the pull reused a half-unpacked layer
 		check(t, s.Remove(t.Context(), ref))
 		wantEmpty(t, s)
 	}

@@ -35,7 +35,7 @@ type downloadKey struct {
 // leaveDownload, that call cancels the download and waits for its goroutine to exit.
 type download struct {
 	key downloadKey
-	// The fields session and keys come from the pull that started the download.
+	// The registry session and the access keys are those of the pull that started the download.
 	session  *registry.Session
 	keys     access
 	cancel   context.CancelFunc
@@ -43,7 +43,7 @@ type download struct {
 	// pulls counts the pulls that use the download. It is guarded by Store.mu.
 	pulls int
 
-	// done is closed when the download has ended. The fields file and err do not change after that.
+	// done is closed when the download has ended. After that, download.file and download.err do not change.
 	done chan struct{}
 	file *os.File
 	err  error
@@ -92,7 +92,7 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 }
 
 func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) error {
-	// A second attempt overwrites the data of the first.
+	// A retry overwrites the bytes that were already received, so those bytes need no additional space.
 	if err := unpack.CheckSpace(dir, blob.Size-d.received.Swap(0)); err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func (s *Store) leaveDownload(d *download) {
 	}
 }
 
-// downloadQueue starts a pull's downloads in order, because the lowest layer is unpacked first.
+// downloadQueue starts the downloads of a pull in layer order, because the layers must be unpacked in that order.
 type downloadQueue struct {
 	slots chan struct{}
 	// lastStarted is closed when the most recently queued download has started.
@@ -139,8 +139,8 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add queues a function. The function runs in a new goroutine as soon as fewer than parallelDownloads functions are running. If
-// ctx ends first, the function runs immediately.
+// add queues a download. The download starts in a new goroutine when fewer than parallelDownloads others are running. If ctx ends
+// before that, run() is still called, without further waiting.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started

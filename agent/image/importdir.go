@@ -22,8 +22,8 @@ const (
 	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
 	// symlink targets and subdirectories.
 	scanInterval = time.Second
-	// quietScans delays the error report for an invalid archive, because a copy to the file may still be in progress. The error
-	// is reported once the file has stayed unchanged for this number of scans.
+	// quietScans is the number of scans for which an invalid archive must stay unchanged before an error is reported. Until then,
+	// the file may just be an unfinished copy.
 	quietScans = 3
 	// retryScans is the number of directory scans to wait before retrying an import that failed because the disk was full.
 	retryScans = 60
@@ -46,8 +46,9 @@ func (s *Store) watchImports(ctx context.Context) {
 	}
 }
 
-// scanImports scans the import directory. It loads each new archive that has not changed since the previous scan. The parameter
-// previous must be the result of the previous call. It is nil in the first call, which loads all new archives immediately.
+// scanImports loads the new archives in the import directory. It skips an archive that has changed since the last scan, because
+// the file may be incomplete. Pass the result of each call to the next call. The first call takes nil, and loads all new archives
+// immediately.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
 	if err != nil {

@@ -29,7 +29,7 @@ type index struct {
 	Version int
 	// Serial is the last serial number that was used to name a file or directory in layers/.
 	Serial int64
-	// The map Images is keyed by image ID. The map Names is keyed by full image reference.
+	// These maps are keyed by image ID (Images) and by full image reference (Names).
 	Images map[string]*record
 	Names  map[string]nameEntry
 	// Imports stores the fingerprint of each archive that was loaded from the import directory.
@@ -38,8 +38,8 @@ type index struct {
 
 // record is a stored image.
 type record struct {
-	// ConfigFile names the image's configuration file in layers/. Deleting the file removes the image, even if the disk is too
-	// full to write a new index.
+	// ConfigFile is the name of the image's configuration file in layers/. An image without this file counts as removed. This
+	// makes it possible to remove an image when the disk is too full to write a new index.
 	ConfigFile string
 	// Layers lists the image's layers, lowest first.
 	Layers   []*layer
@@ -88,7 +88,7 @@ func (s *Store) load() error {
 	for id, rec := range s.index.Images {
 		if !exists[rec.ConfigFile] || slices.ContainsFunc(rec.Layers, func(l *layer) bool { return !exists[l.Name] }) {
 			s.dropLocked(id)
-			clear(s.index.Imports) // import all archives again, since one may contain the image
+			clear(s.index.Imports) // import all archives again, since one of them may contain the dropped image
 			continue
 		}
 		delete(leftovers, rec.ConfigFile)

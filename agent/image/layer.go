@@ -22,7 +22,7 @@ type layer struct {
 
 	// refs counts the images and the running pulls that need the layer.
 	refs int
-	// unpacking is a lock that is held while the layer is unpacked. It is a channel so that waiting can be cancelled.
+	// unpacking is a lock that is held while the layer is being unpacked. It is a channel so that waiting can be cancelled.
 	unpacking chan struct{}
 }
 
@@ -55,8 +55,8 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// Hash the ID of the lowest layer too, although the OCI specification does not. Otherwise an attacker could choose a
-		// layer ID (diff ID) that equals the chain ID of several other layers.
+		// In the OCI specification, the chain ID of the lowest layer is simply its diff ID (content digest). Here it is hashed
+		// too. Otherwise an attacker could make one layer have the same chain ID as a stack of other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -88,9 +88,10 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last layer in the list chain, and adds the given keys to that layer's access list. The layer may already
-// be stored but not be accessible with these keys. In that case the blob is unpacked only to verify its content, and the new copy
-// is discarded.
+// unpackTop unpacks the last of the given layers, and adds the keys to that layer's access list.
+//
+// If the layer is already stored but the keys give no access to it, the caller must prove that it has the content. The blob is
+// then unpacked only to verify it, and the new copy is discarded.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

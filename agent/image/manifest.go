@@ -51,7 +51,7 @@ type manifest struct {
 type metadata struct {
 	id     string
 	config container.ImageConfig
-	// blobs and diffIDs have one entry per layer, and are never empty. A blob of size 0 does not have to be fetched.
+	// Both slices have one entry per layer, and there is at least one layer. A blob of size 0 does not have to be fetched.
 	blobs   []v1.Descriptor
 	diffIDs []string
 }
@@ -62,7 +62,7 @@ type resolver struct {
 	reads  int
 }
 
-// resolve returns an image's metadata and the digest of its top-level manifest. The parameter version is the image's tag or digest.
+// resolve looks up an image by tag or digest. It returns the image's metadata and the digest of its top-level manifest.
 func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata, digest string, err error) {
 	if r.reads++; r.reads > maxManifests {
 		return nil, "", fmt.Errorf("no image in the first %d manifests of the index", maxManifests)
@@ -185,8 +185,8 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	return meta, nil
 }
 
-// fetchDocument reads a manifest or an image configuration. The parameter version is a tag or a digest. If it is a digest,
-// fetchDocument checks that the content matches it.
+// fetchDocument reads a manifest or an image configuration by tag or by digest. If a digest is given, it checks that the content
+// matches the digest.
 func fetchDocument(ctx context.Context, open func(context.Context, string) (io.ReadCloser, error), version string) ([]byte, error) {
 	algorithm, _, isDigest := strings.Cut(version, ":")
 	if isDigest && algorithm != "sha256" {

@@ -15,7 +15,7 @@ import (
 // progressInterval is the time between progress reports during a download.
 const progressInterval = 250 * time.Millisecond
 
-// Pull implements container.Images. The callback progress runs on the caller's goroutine, and is called only if layers must be
+// Pull implements container.Images. The progress callback runs on the caller's goroutine, and is called only if layers must be
 // downloaded. Error messages do not include the image's name.
 func (s *Store) Pull(
 	ctx context.Context, name string, auth []container.DockerConfig, progress func(container.PullProgress),
@@ -73,7 +73,7 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	defer s.release(layers)
 	missing := p.startDownloads(layers)
 	defer func() {
-		for _, d := range slices.Backward(p.downloads) { // cancel in reverse order, so that no queued download starts
+		for _, d := range slices.Backward(p.downloads) { // reverse order, or cancelling one download would start the next in the queue
 			s.leaveDownload(d)
 		}
 	}()
@@ -91,8 +91,8 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// heldKeys returns the access keys that let this pull reuse stored layers. The repository's name is one of the keys, because the
-// registry has just allowed this pull to read the repository.
+// heldKeys returns the access keys that let this pull reuse stored layers. They include the repository's name, because the
+// registry has just granted access to that repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
 // startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes
@@ -139,7 +139,8 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 			if d.session.Equal(p.session) {
 				return d.err
 			}
-			// The shared download used another server, repository or credential, so retry with this pull's session.
+			// The failed download was started by another pull, with a different server, repository or credential. Retry with
+			// those of this pull.
 			s.mu.Lock()
 			p.downloads[i] = p.joinDownloadLocked(blob)
 			s.mu.Unlock()

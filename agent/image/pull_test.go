@@ -126,7 +126,7 @@ func TestEveryDigestIsVerified(t *testing.T) {
 	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "top")
 	reg.Push(t, "app:1", img)
 	layer := must(io.ReadAll(must(must(img.Layers())[1].Compressed())))
-	layer[4]++ // change the time in the gzip header, so that the diff ID still matches
+	layer[4]++ // change the time in the gzip header: this changes the blob's digest, but not the uncompressed content
 	for digest, body := range map[string][]byte{
 		must(img.Digest()).String():     append(must(img.RawManifest()), ' '),
 		must(img.ConfigName()).String(): append(must(img.RawConfigFile()), ' '),

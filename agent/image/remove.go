@@ -23,8 +23,8 @@ const (
 	// kubelet does the same.
 	highPercent, lowPercent = 85, 80
 	collectInterval         = 30 * time.Second
-	// minUnused is how long an image must be unused before garbage collection may delete it. This protects the image between a
-	// Find or Pull and the start of its container.
+	// minUnused is how long an image must be unused before garbage collection may delete it. This gives the agent time to start a
+	// container after Find or Pull has returned the image.
 	minUnused = 2 * time.Minute
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
@@ -166,8 +166,8 @@ func (s *Store) dropLeastRecentlyUsed() *record {
 	return rec
 }
 
-// withSpace calls the given function. If the function fails because the disk is full, withSpace deletes all unused images and
-// retries once. It cannot free just enough space, because the size of an image is unknown until the image is unpacked.
+// withSpace calls write(). If the call fails because the disk is full, withSpace deletes all unused images and retries once. It
+// deletes all of them because the required space is unknown until the new image is unpacked.
 func (s *Store) withSpace(write func() error) error {
 	s.deleteLeftovers()
 	err := write()

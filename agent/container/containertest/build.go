@@ -18,8 +18,8 @@ var supervisorBinary struct {
 	err  error
 }
 
-// EnvSupervisor names an environment variable that contains the path of a prebuilt supervisor binary. A test sets it when the
-// test reruns itself as another user.
+// EnvSupervisor is the environment variable for the path of a prebuilt supervisor binary. A test sets this variable before it
+// reruns itself as another user.
 const EnvSupervisor = "MUSTER_TEST_SUPERVISOR"
 
 // BuildSupervisor builds the supervisor binary with release flags, once per test process, and returns its path. All users can

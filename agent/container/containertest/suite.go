@@ -651,7 +651,7 @@ func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Us
 	return u
 }
 
-// until polls a container's usage. It returns the first sample for which the callback wanted returns true.
+// until polls a container's usage, and returns the first sample that satisfies the condition.
 func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(container.Usage) bool) container.Usage {
 	t.Helper()
 	for {

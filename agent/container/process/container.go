@@ -94,7 +94,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the volumes belong to the host ID that fsGroup maps to
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // volumes are owned by the mapped GID, so add that GID too
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}
@@ -228,7 +228,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	if errors.Is(err, unix.EPIPE) { // the exec server exited while the connection was idle, and the init will restart it
+	if errors.Is(err, unix.EPIPE) { // the server that runs execs has exited; reconnect, because the container's init restarts it
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
 			return supervisor.ExecReply{}, p.execError(ctx, err)

@@ -52,7 +52,7 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		return nil, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 	}
 	defer ns.Close()
-	if !p.sup.Alive() { // if the PID was reused, the namespace belongs to another process
+	if !p.sup.Alive() { // if the supervisor has died, ns may belong to another process that reuses its PID
 		return nil, fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
 	}
 	var lastErr error
@@ -77,8 +77,8 @@ func connectError(err error) error {
 	return fmt.Errorf("%w: %w", container.ErrCannotConnect, err)
 }
 
-// dialInside opens a TCP connection in another network namespace. This works only if DialTCP creates the socket on the calling
-// goroutine. DialTCP does so here, because it has no name to resolve and only one address to try.
+// dialInside opens a TCP connection in another network namespace. Only one goroutine enters the namespace, so DialTCP must create
+// the socket on that goroutine. DialTCP does so here, because it has no name to resolve and only one address to try.
 func dialInside(ctx context.Context, ns netns.NsHandle, host string, port int) (conn *net.TCPConn, err error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() || port != int(uint16(port)) {

@@ -224,8 +224,7 @@ func TestPodRunsWhileDeadlineIsExtended(t *testing.T) {
 
 func TestFenceSendsSIGTERMBeforeKill(t *testing.T) {
 	t.Parallel()
-	// SIGKILL follows SIGTERM after 500 ms, so on a stalled machine the container can miss SIGTERM. One success in five attempts
-	// is enough.
+	// SIGKILL comes 500 ms after SIGTERM. On a stalled machine, the container may die before it handles SIGTERM, so try up to five times.
 	for range 5 {
 		if reply := logOfExpiredPod(t); reply == "ready\nasked\n" {
 			return
@@ -277,8 +276,8 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.sh("exec sleep 3600")
-	// The supervisor will not poll the fence page for another half hour. It must therefore read the new deadline when it starts a
-	// container.
+	// Shorten the lease. The supervisor's next periodic check of the deadline is half an hour away. The test passes only if the
+	// supervisor also checks the deadline when it starts a container.
 	g.Page().SetDeadline(3, supervisor.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {

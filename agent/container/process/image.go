@@ -28,14 +28,14 @@ func (r *Runtime) Images() container.Images {
 	return r.cfg.Images
 }
 
-// podUsers is the id range of every pod's user namespace.
+// podUsers is the range of host UIDs and GIDs that every pod's user namespace maps to.
 var podUsers = supervisor.IDRange{First: container.FirstMappedID, Size: container.MappedIDs}
 
 func (r *Runtime) needsUserNamespaces() bool {
 	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull
 }
 
-// tryImages tests whether this machine can run images. It returns "" if the machine can. Otherwise it returns an explanation.
+// tryImages tests whether this machine can run images. It returns "" if images work, or an explanation if they do not.
 func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	switch {
 	case r.cfg.Images == nil:
@@ -88,7 +88,8 @@ func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image
 	return image, nil
 }
 
-// acquire protects an image from removal until the container's next start, or until the pod is removed.
+// acquire protects the image of the named container from removal. The protection ends when that container acquires its next
+// image, or when the pod is removed.
 func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
 	layers, release, err := r.cfg.Images.Acquire(id)
 	if err != nil {

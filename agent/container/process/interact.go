@@ -39,11 +39,11 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	failed, fail := context.WithCancelCause(ctx) // cancelled to kill the command if its output cannot be written
+	failed, fail := context.WithCancelCause(ctx) // calling fail kills the command, for example after an output error
 	defer fail(nil)
 	reply, err := conn.Interact(failed, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
-		conn.Close() // kill the command first, since closing its terminal would only send SIGHUP
+		conn.Close() // this kills the command; closing its terminal would only send SIGHUP
 	}
 	s.commandExited()
 	copies.Wait()
@@ -111,9 +111,8 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal opens a pseudo-terminal. The parameter ptmx is the path of the terminal device, relative to the directory root. The
-// parameter resolve contains flags for openat2(2). If a container has replaced the device with another file, the ioctl calls
-// fail.
+// terminal creates a pseudo-terminal by opening the device at the path root/ptmx. The "resolve" argument contains flags for
+// openat2(2). If a container has replaced the device with another file, terminal returns an error.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -27,8 +27,8 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 )
 
-// launch starts the pod's supervisor in a new Unix session. It waits until the supervisor is ready and has started the fence's
-// kill timer.
+// launch starts the pod's supervisor as a detached process (setsid). It waits until the supervisor is ready. For a fenced pod,
+// the timer that kills the pod at the end of its lease is running by then.
 func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -86,9 +86,11 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// startWithTimerSlack starts cmd with its timer slack (how long the kernel may delay timers) set to supervisor.TimerSlack. The
-// value is set on the calling thread, because a new process inherits it from there. The timer slack for the containers is passed
-// in an environment variable.
+// startWithTimerSlack starts the supervisor command with the timer slack supervisor.TimerSlack. Timer slack is how long the
+// kernel may delay a timer. A new process inherits it from the thread that starts the process, so this function sets it on the
+// current thread.
+//
+// Containers have a separate timer slack, which the supervisor receives in an environment variable.
 func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -165,7 +167,7 @@ func install(bin string, binary []byte) (string, error) {
 			return "", err
 		}
 	}
-	if err := os.Chmod(path, 0o755); err != nil { // override the umask, because containers of any user execute it
+	if err := os.Chmod(path, 0o755); err != nil { // override the umask, because all users must be able to run the binary
 		return "", err
 	}
 	return path, removeUnusedBinaries(bin, path)

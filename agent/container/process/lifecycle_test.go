@@ -43,7 +43,7 @@ func newFixture(t testing.TB, change ...func(*process.Config)) *fixture {
 	return newFixtureOf(t, nil, change...)
 }
 
-// newFixtureOf is like newFixture, but lets the callback shape modify the configuration of each pod.
+// newFixtureOf is like newFixture, but also takes a callback that modifies the configuration of each pod.
 func newFixtureOf(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
 	dir := t.TempDir()
@@ -208,7 +208,7 @@ func unique() string {
 	return fmt.Sprintf("%d.%d", 100000+os.Getpid(), sequence.Add(1))
 }
 
-// daemonise returns a shell command that starts sleep as a daemon in a new session.
+// daemonise returns a shell command that uses setsid to start sleep as a daemon.
 func daemonise(seconds string) string { return "setsid sh -c 'sleep " + seconds + " & exit 0'; " }
 
 func sharePID(c *container.PodConfig) { c.SharePID = true }

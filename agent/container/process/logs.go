@@ -93,7 +93,7 @@ func (l *logReader) begin() error {
 	for skip > 0 {
 		e, err := l.next()
 		if errors.Is(err, io.EOF) {
-			return nil // a rotation has removed the counted lines
+			return nil // the log was rotated after its lines were counted, so it is shorter now
 		}
 		if err != nil {
 			return err
@@ -121,8 +121,8 @@ func (l *logReader) countLines(name string) (int, error) {
 	n := 0
 	in := bufio.NewReader(f)
 	for {
-		// An entry may be longer than the buffer. Parsing its first part is enough, because that part contains the time and the
-		// tag that marks a full line.
+		// An entry may be longer than the buffer. Only its timestamp and its full/partial flag are needed here, and both are at
+		// the start of the entry.
 		line, err := in.ReadSlice('\n')
 		e, ok := supervisor.ParseLogEntry(line)
 		for errors.Is(err, bufio.ErrBufferFull) {
@@ -146,7 +146,7 @@ func (l *logReader) advance() error {
 			return err
 		}
 	}
-	// Open the current file first. If the log rotates at this moment, the check below detects it.
+	// Open the current log file before checking the old one. In this order, the check also detects a rotation between the two steps.
 	if err := l.open(supervisor.LogFile); err != nil {
 		return err
 	}

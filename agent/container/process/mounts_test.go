@@ -71,7 +71,7 @@ func TestNestedMountThroughSymlinkKeepsOuterVolume(t *testing.T) {
 }
 
 func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
-	t.Setenv("TMPDIR", "/var/tmp") // the container's private /tmp would hide the data directory anyway
+	t.Setenv("TMPDIR", "/var/tmp") // avoid /tmp: containers never see the host's /tmp, so the test would prove nothing
 	b := newFixture(t)
 	b.needs("user")
 	at := symlinkTree(t)

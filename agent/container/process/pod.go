@@ -23,8 +23,7 @@ type pod struct {
 	ref    container.PodRef
 	dir    string
 	client supervisor.Client
-	// ready is closed when the creation of the pod has finished. If the creation failed, the field err is then set. Otherwise the
-	// fields rec and sup are valid.
+	// ready is closed when the creation of the pod has finished. After a failure, p.err is set. After a success, p.rec and p.sup are set.
 	ready chan struct{}
 	err   error
 	rec   supervisor.PodRecord
@@ -46,8 +45,8 @@ type pod struct {
 	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
 	releases   map[string]func()                 // for each container name, the function that releases its image
 	messages   map[string]terminationMessage     // keyed by container name
-	// removing is a lock that is held while the pod's processes are killed, which may take forever. It is a channel instead of a
-	// mutex, so that a caller can stop waiting for it.
+	// removing is a lock that is held while the pod's processes are being killed. A stuck process can block this indefinitely, so
+	// the lock is a channel, which lets a caller stop waiting.
 	removing chan struct{}
 	writing  sync.Mutex // serializes WriteFiles
 }
@@ -246,7 +245,7 @@ func (r *Runtime) adopt(dir string) error {
 		return fmt.Errorf("record of pod %s epoch %d does not belong here", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
-	// If the previous agent had only just started the supervisor, its record may not be written yet.
+	// The previous agent may have started the supervisor only a moment ago. Wait for the supervisor's record to appear.
 	for end := time.Now().Add(2 * time.Second); ; {
 		p.sup, err = supervisor.ReadSupervisorRecord(dir)
 		if err == nil || time.Now().After(end) || !locked(dir) {
@@ -261,7 +260,7 @@ func (r *Runtime) adopt(dir string) error {
 	r.pods[rec.UID] = p
 	r.acquireImages(p)
 	if rec.OwnNetwork && r.cfg.Network != nil && p.sup.Alive() {
-		// The previous agent may have died before it attached the pod.
+		// The previous agent may have died before it attached the pod to the network.
 		if err := r.cfg.Network.Attach(r.ctx, p.ref, fmt.Sprintf("/proc/%d/ns/net", p.sup.PID), rec.IP); err != nil {
 			r.cfg.Log.Warn("cannot attach pod to the network", "pod", rec.Namespace+"/"+rec.Name, "err", err)
 		}

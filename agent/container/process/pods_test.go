@@ -413,7 +413,7 @@ func TestNewFilesInheritVolumeGroup(t *testing.T) {
 }
 
 func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
-	t.Setenv("TMPDIR", "/var/tmp") // the container's private /tmp would hide the data directory anyway
+	t.Setenv("TMPDIR", "/var/tmp") // avoid /tmp: containers never see the host's /tmp, so the test would prove nothing
 	b := newFixture(t)
 	b.needs("user")
 	withVolume := func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} }

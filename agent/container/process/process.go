@@ -80,7 +80,7 @@ type Network interface {
 
 // Fence lets the runtime find out whether a supervisor died because its lease expired.
 type Fence interface {
-	// Expired reports whether the time to kill a fenced pod has come. The pod is identified by its index in the fence page and its epoch.
+	// Expired reports whether a fenced pod has reached its kill deadline. The arguments are the pod's FenceSlot and epoch.
 	Expired(slot int, epoch int64) bool
 }
 

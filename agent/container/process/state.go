@@ -92,7 +92,8 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	return out, answered
 }
 
-// suspended reports whether the supervisor process is suspended. If it is not, that result is cached for suspendCheckInterval.
+// suspended reports whether the supervisor process is suspended, for example by SIGSTOP. A result of false is cached for
+// suspendCheckInterval.
 func (p *pod) suspended() bool {
 	p.mu.Lock()
 	went := p.seenRunning
@@ -177,8 +178,8 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the cache as stale until the cached counter State.Changes reaches the given value. Older supervisors have no
-// such counter and report 0. In that case the next read refreshes the cache.
+// expectChange takes a value of the supervisor's change counter (State.Changes). The cache counts as stale until it includes that
+// change. Older supervisors have no counter and report 0, which simply invalidates the cache.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 )
 
 func TestStateIsCachedUntilInvalidated(t *testing.T) {
-	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir()) // there is no supervisor, so every cache miss fails
+	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir()) // the pod has no supervisor, so a cache miss returns an error
 	want := func(containers int, when string) {
 		t.Helper()
 		recs, err := p.records(t.Context())

@@ -106,9 +106,9 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls the function pull with each server and each matching credential, until a call succeeds. The function's argument
-// version is the tag or digest that it should request. Mirrors are tried before the registry. On each server, Try first uses the
-// pod's secrets, then the node's credentials, and then anonymous access.
+// Try calls the callback with each server and each matching credential, until a call succeeds. The callback also receives the tag
+// or digest to request. Mirrors are tried before the registry. On each server, Try first uses the pod's secrets, then the node's
+// credentials, and then anonymous access.
 //
 // Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
 func (c *Client) Try(
@@ -139,7 +139,7 @@ func (c *Client) Try(
 	return a.tryEndpoints(ctx, pullers, func(s *Session) error { return pull(s, version) })
 }
 
-// attempts has the inputs of one call of Try.
+// attempts contains the image reference and the credentials for one call of Client.Try.
 type attempts struct {
 	client        *Client
 	ref           Reference
@@ -193,8 +193,8 @@ func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
 		if !ok || status.code >= http.StatusInternalServerError {
 			return err
 		}
-		// Report "unauthorized" only if no credential caused a different error. For example, "not found" with a valid credential
-		// is more helpful to the user.
+		// Prefer any other error to "unauthorized". For example, if one credential is rejected and another gets "not found", the
+		// second error is more helpful.
 		if refusal == nil || isUnauthorized(refusal) && !isUnauthorized(err) {
 			refusal = err
 		}

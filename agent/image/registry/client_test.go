@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// writeFiles returns a new directory with files, which are given as pairs of name and content.
+// writeFiles creates files in a new directory and returns the directory. The arguments are pairs of file name and content.
 func writeFiles(t *testing.T, pairs ...string) string {
 	dir := t.TempDir()
 	for i := 0; i < len(pairs); i += 2 {
@@ -70,8 +70,8 @@ func secret(host, password string) container.DockerConfig {
 	return imagetest.DockerConfig(host, "ann", password)
 }
 
-// expect reads the manifest of app:1 twice in one session. It checks that the manifest contains the string want. If reading
-// fails, it checks the error message instead.
+// expect reads the manifest of app:1 twice with one registry Session. The expected text must appear in the manifest, or in the
+// error if reading fails.
 func expect(t *testing.T, cfg Config, host, want string, secrets ...container.DockerConfig) {
 	t.Helper()
 	c, err := New(cfg)

@@ -22,7 +22,7 @@ import (
 const (
 	dockerHub       = "docker.io"
 	dockerHubServer = "registry-1.docker.io"
-	// defaultDialTimeout limits the delay that an unreachable mirror causes.
+	// defaultDialTimeout limits the time to connect, so that an unreachable mirror does not delay a pull for long.
 	defaultDialTimeout = 10 * time.Second
 )
 

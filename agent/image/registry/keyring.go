@@ -30,8 +30,8 @@ func (c credential) id(host string) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", fields)))
 }
 
-// SecretIDs returns the IDs of the credentials in the given secrets. These are the possible values of Session.SecretID when ref
-// is pulled.
+// SecretIDs returns the IDs of the credentials in the given secrets. A pull of ref that uses one of these credentials has the
+// same ID in Session.SecretID.
 func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 	ring, _ := parseSecrets(secrets) // invalid secrets are reported later, by Client.Try
 	var ids []string
@@ -114,7 +114,7 @@ var (
 	authKeys = strings.Fields("auth username password identitytoken registrytoken email serveraddress")
 )
 
-// readAuthFile reads the node's Docker config.json. Unknown keys are an error here, although they are allowed in pull secrets.
+// readAuthFile reads the node's Docker config.json. It rejects unknown JSON fields, which are allowed only in pull secrets.
 func readAuthFile(file string) (ring keyring, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil {

@@ -73,7 +73,7 @@ func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
 	return digest.String(), err
 }
 
-// Manifest opens a manifest or an index. The parameter version is a tag or a digest.
+// Manifest opens the manifest or index with the given tag or digest.
 func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, error) {
 	return s.open(ctx, "manifests", version)
 }
@@ -229,7 +229,7 @@ func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.Au
 	token, err := transport.Exchange(ctx, host, authn.FromConfig(auth), roundTripper(s.roundTrip), scopes,
 		&transport.Challenge{Scheme: "bearer", Parameters: challenge, Insecure: server.Scheme == "http"})
 	if err != nil && token != nil {
-		return "", errors.New("the registry's token service sent no token") // the library's error quotes the whole response
+		return "", errors.New("the registry's token service sent no token") // omit err: it quotes the whole response
 	}
 	if err != nil {
 		return "", fmt.Errorf("get a token: %w", err)

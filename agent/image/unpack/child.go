@@ -27,8 +27,8 @@ func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return
 	}
-	// Do the work on a new goroutine. During init, the current goroutine is locked to the main thread. Every switch to another
-	// goroutine would then need a slow thread switch.
+	// Do the work on a new goroutine. The goroutine that runs init is locked to the main thread, which makes switching between it
+	// and other goroutines slow.
 	go func() {
 		resp, err := serve()
 		if err != nil {
@@ -37,7 +37,7 @@ func init() {
 		if json.NewEncoder(os.Stdout).Encode(resp) != nil {
 			unix.Exit(1)
 		}
-		unix.Exit(0) // os.Exit would run the exit hooks of coverage and race builds inside the image
+		unix.Exit(0) // not os.Exit: with -cover or -race, it runs exit hooks, which must not run in the chroot
 	}()
 	select {}
 }

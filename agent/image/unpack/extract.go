@@ -19,7 +19,7 @@ const (
 	opaqueWhiteout = ".wh..wh..opq"
 	// blockBytes is the block size that is assumed when estimating disk usage.
 	blockBytes = 4096
-	// maxEntries and maxPathBytes limit the memory for the list of a layer's files.
+	// maxEntries and maxPathBytes limit the number of files in a layer and the total length of their paths, which are kept in memory.
 	maxEntries   = 2_000_000
 	maxPathBytes = 256 << 20
 	// maxLinks limits the number of symbolic links that are followed in one path. The kernel has the same limit.
@@ -94,7 +94,7 @@ func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 	linksToDevice := h.Typeflag == tar.TypeLink && e.added[path.Clean("/"+h.Linkname)] == tar.TypeChar
 	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock || linksToDevice {
 		e.markAdded(name, tar.TypeChar)
-		return os.RemoveAll(name) // devices are not created, but they still hide the file of a lower layer
+		return os.RemoveAll(name) // skip the device file, but still remove any file that a lower layer has at this path
 	}
 	e.markAdded(name, h.Typeflag)
 	err = e.create(name, h, content)
@@ -183,7 +183,7 @@ func (e *extractor) create(name string, h *tar.Header, content io.Reader) error 
 // contents are kept.
 func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeLink && path.Clean("/"+h.Linkname) == path.Clean("/"+h.Name) {
-		return nil // GNU tar stores a file that is listed twice as a hard link to itself
+		return nil // if GNU tar is given the same file twice, it stores the second entry as a hard link to the first
 	}
 	if info, err := os.Lstat(name); err != nil || info.IsDir() && h.Typeflag == tar.TypeDir {
 		return err
@@ -233,7 +233,7 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 			// Two errors are ignored. ENOTSUP means that the file system has no extended attributes. EPERM is returned for user.*
 			// attributes on symlinks and pipes.
 			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
-				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // no %w: ENOSPC may just mean that the value is too large
+				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // no %w: ENOSPC here may not mean a full disk
 			}
 		}
 	}

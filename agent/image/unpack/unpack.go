@@ -29,7 +29,8 @@ func (b Blob) Reader() *io.SectionReader { return io.NewSectionReader(b.File, b.
 
 // Layer describes a layer to unpack.
 type Layer struct {
-	// Name is the directory to create. Work is a scratch directory to create. The caller deletes both.
+	// Name is the directory for the unpacked layer, and Work is the work directory for overlayfs. Apply creates both, and the
+	// caller is responsible for deleting them.
 	Name, Work string
 	// Blob is a tar archive, plain or compressed. DiffID is the digest that the plain archive must have.
 	Blob   Blob
@@ -83,7 +84,8 @@ func runChild(ctx context.Context, dir string, req request, files ...*os.File) (
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
-	// The kernel sends Pdeathsig when the parent thread exits. Lock the thread so that no other goroutine can terminate it.
+	// The kernel sends Pdeathsig to the child when the thread that started the child exits. Reserve this thread, so that no other
+	// goroutine can cause it to exit.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	output, err := cmd.Output()
