@@ -46,7 +46,7 @@ type metrics struct {
 func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	meter := t.Meter("coordinator")
 	count, errs := meter.Int64Counter("muster_failovers", metric.WithDescription("Pods that moved to another node and became ready."))
-	count.Add(context.Background(), 0) // without a first sample of 0, increase() would miss the first failovers
+	count.Add(context.Background(), 0) // start at 0, or PromQL's increase() would miss the first failovers
 	histogram := func(name, help string) metric.Float64Histogram {
 		h, err := meter.Float64Histogram(name, metric.WithUnit("s"), metric.WithDescription(help),
 			metric.WithExplicitBucketBoundaries(0.05, 0.1, 0.25, 0.5, 1, 2, 3.5, 5, 7.5, 10, 15, 20, 30, 60, 180))

@@ -57,8 +57,8 @@ type run struct {
 	id    string // unique for each start of the coordinator; used in leases and elections
 	start time.Time
 
-	// group runs the components with the context r.work. A shutdown request does not cancel r.work, but r.stop does. The context
-	// r.starting is canceled together with r.work, and also by a shutdown request.
+	// group runs the components with the context r.work. Call r.stop to cancel that context. A shutdown request cancels only
+	// r.starting, which is the context for start-up. Canceling r.work also cancels r.starting.
 	group          *errgroup.Group
 	work, starting context.Context
 	stop           context.CancelFunc

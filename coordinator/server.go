@@ -30,13 +30,13 @@ type server struct {
 	authenticated, unauthenticated *grpc.Server
 }
 
-// newServer builds the gRPC servers for authenticated and unauthenticated peers. It passes each server to the callback register.
+// newServer builds the gRPC servers for authenticated and unauthenticated peers. The callback registers the services on each server.
 func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(lease/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // each server limits its own log rate, so a flood on one cannot hide denials on the other
+		unary, streams := trust.Access(log) // one log rate limit per server, so a flooded server cannot suppress the other's log
 		server := grpc.NewServer(append(options,
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
@@ -60,7 +60,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
-	// Unauthenticated peers can only join the cluster or log in. Each of these needs one call of less than 2 KiB.
+	// Unauthenticated peers can only join the cluster or log in. Either operation is a single call of less than 2 KiB.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),

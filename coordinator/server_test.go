@@ -162,7 +162,7 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// An agent waits at most 2 s. This timeout allows for a busy machine and is still shorter than the lease.
+	// The call should take at most 2 s. The timeout is longer because the machine may be busy, but it is still shorter than the lease.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
 	conn := dial(t, address, identity.AgentTLS(authority.CA(), nil))

@@ -43,8 +43,8 @@ func (r *run) startSnapshots() error {
 	})
 }
 
-// checkSnapshotSpace returns an error if writing a snapshot of the given size to dir would leave less than minFreeBytes free on
-// the store's disk. A full disk would stop the coordinator.
+// checkSnapshotSpace checks that there is room in dir for a snapshot of the given size. At least minFreeBytes must remain free on
+// the store's disk, because a full disk would stop the coordinator.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

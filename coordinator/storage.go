@@ -45,7 +45,7 @@ func (r *run) etcdDir() string { return filepath.Join(r.dir.Path(), "etcd") }
 // prepareStore loads the encryption key for Secrets. With the embedded etcd, it then checks the disk space. With an external
 // etcd, it waits until this coordinator is the active one.
 //
-// That wait can be long, so prepareStore runs before the ports are opened. Clients then get a connection error instead of hanging.
+// That wait can be long, so prepareStore runs before the ports are opened. If the ports were open, clients would hang during the wait.
 func (r *run) prepareStore() (err error) {
 	if r.cfg.Heap != nil {
 		r.cfg.Heap.BeginStartup(etcd.Size(r.etcdDir()))
@@ -92,8 +92,8 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 	return err
 }
 
-// openStore starts the embedded etcd, unless the coordinator uses an external etcd. It runs after the ports are opened, so that a
-// port conflict is reported before etcd writes to the log.
+// openStore starts the embedded etcd, unless the coordinator uses an external etcd. It runs after the ports are opened. A port
+// conflict therefore stops the coordinator before etcd logs any messages.
 func (r *run) openStore() (err error) {
 	if r.claim != nil {
 		r.store = r.claim.Store()
@@ -143,13 +143,14 @@ func (r *run) checkStoredState() error {
 		return err
 	}
 	logUnreadable(v, r.log)
-	if _, taken := fleet.LookupNode(v, r.cfg.Name); taken { // the node joined before a coordinator used this name
+	if _, taken := fleet.LookupNode(v, r.cfg.Name); taken { // possible if the node joined before the coordinator got this name
 		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
 	}
 	return nil
 }
 
-// loadRestoreState finds out whether the store was restored from a snapshot, in which case fenced pods may have to wait.
+// loadRestoreState checks whether the store was restored from a snapshot. After a restore, fenced pods may have to wait for old
+// leases to expire.
 func (r *run) loadRestoreState() (err error) {
 	if r.generation, err = restored.Generation(r.cache.View()); err != nil {
 		return err
@@ -222,8 +223,9 @@ func boottime() time.Duration {
 // directoryIDFile stores the random ID of a data directory.
 const directoryIDFile = "directory.id"
 
-// directoryIdentity combines the directory's ID, the boot ID and the directory's location on disk. A copy of the directory must
-// get a different identity. The copy has a separate lock, so a second coordinator can run on it at the same time.
+// directoryIdentity combines the directory's ID, the boot ID and the directory's location on disk. A copy of the directory has
+// its own lock, so two coordinators could run on the original and the copy at the same time. The copy must therefore get a
+// different identity.
 func directoryIdentity(dir, bootFile string) (string, error) {
 	boot, err := os.ReadFile(bootFile)
 	if err != nil {

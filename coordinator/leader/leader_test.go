@@ -804,7 +804,7 @@ func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 			want   spec.Verdict
 		}{
 			{[]string{"n1", "n2", "n3"}, spec.VerdictUnreachable},
-			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // n1's response may have been dropped, so its old report counts
+			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // n1 does not respond, but its earlier report still counts
 			{[]string{"n2", "n3", "n4"}, spec.VerdictLost},
 		} {
 			w.mu.Lock()

@@ -137,7 +137,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			return nil
 		}
-		// The function see reads the current state of the store and checks the invariants.
+		// This helper reads the current state of the store and checks the invariants.
 		see := func() {
 			if err := cache.Wait(ctx, views[len(views)-1].Revision()); err != nil {
 				rt.Fatal(err)

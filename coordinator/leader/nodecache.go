@@ -15,8 +15,8 @@ type nodeCache struct {
 	byName map[string]placement.Node
 }
 
-// nodes returns all nodes as input for package placement. Pods in the list leave are omitted from their nodes. The caller may
-// modify the returned nodes, but not the slices and maps inside them.
+// nodes returns all nodes as input for package placement. It omits the given pods from their nodes. The caller may modify the
+// returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placement.Node {
 	if s.index != index {
 		s.index, s.byName = index, map[string]placement.Node{}

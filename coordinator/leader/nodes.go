@@ -65,7 +65,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
 		if activity.Seen {
-			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because Ago was measured after the variable now was set
+			s.LastSeen = t.cfg.Now() - activity.Ago // use a fresh clock reading, because Ago was measured just above
 		}
 		if !s.OnTime(now) { // skip healthy nodes: scanning all their pods would dominate the pass
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })

@@ -121,7 +121,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 	return extraTxn, false
 }
 
-// beginVoluntaryMove starts to record the move of a pod that was asked to stop. The pod has now stopped and needs another node.
+// beginVoluntaryMove starts to record a move. It is called when a pod has stopped on request and needs another node.
 func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return

@@ -13,8 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// After the leader has chosen standby nodes, it pauses. The pause is standbyPauseFactor times as long as the choice took, and at
-// least standbyPause. This limits the work to 5% of a CPU, even in a large fleet that changes constantly.
+// The leader pauses between two selections of standby nodes. The pause is the duration of the last selection times
+// standbyPauseFactor, and at least standbyPause. This limits the work to 5% of a CPU, even in a large fleet that changes
+// constantly.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20

@@ -40,7 +40,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 	case p.Stopped() && p.RunsOnce() && p.Started(): // agents of older versions don't report Failed
 		return new(failTxn(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
-		// Keep the status, so that restart counts continue on the next node.
+		// Keep the status, so that the pod keeps its restart counts on the next node.
 		return &store.Txn{
 			If: []store.Cond{
 				{Key: store.BindingKey(name), Revision: p.Epoch},

@@ -54,6 +54,6 @@ func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	return ""
 }
 
-// neverStarted reports whether the pod is known to have started no container under its current binding. It returns false until
-// the agent has sent a status.
+// neverStarted reports whether none of the pod's containers has started under the current binding. It returns false if the agent
+// has not sent a status yet.
 func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !finished(p) && !p.Started() }

@@ -13,9 +13,9 @@ import (
 const maxToleration = 100 * 365 * 24 * time.Hour
 
 // evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped
-// pods are then placed on other nodes. It returns the time at which the next toleration expires.
+// pods are then placed on other nodes. The result is the time at which the next toleration expires.
 //
-// The tolerationSeconds start when the leader first sees the pod on the tainted node in the current term.
+// The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. It restarts in each leadership term.
 func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}
@@ -46,7 +46,7 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 }
 
 // stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
-// A pod that tolerates the taint for a limited time needs this, because it could otherwise be placed on the same node again.
+// Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that pod on the same node again.
 func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
 	if _, err := t.commit(t.ctx, stopTxn(p, stopTaint)); t.writeFailed(err, "stop pod "+name.String()+" for a taint of its node") {

@@ -31,8 +31,8 @@ type termState struct {
 	nextCheck    int                       // index of the node that the next pass checks first
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the last view that was fully processed, or nil if work remains. The field due is the time at which reconcile
-	// must run again, even if nothing changes.
+	// reconciled is the last view that was fully processed, or nil if work remains. Even if the view does not change, reconcile
+	// must run again at termState.due.
 	reconciled  *store.View
 	due         time.Duration
 	deployments map[string]deploymentMemo // by Deployment UID
@@ -94,8 +94,8 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-wait.C:
 		case <-changed:
 			due = l.cfg.Now() + pause
-		// A user request or the result of a node check has arrived, so do not wait for minPause. The loop still uses at most half
-		// of a CPU.
+		// A user request or the result of a node check has arrived, so do not wait for minPause. Pause only for as long as the
+		// last pass took. This limits the loop to half of a CPU.
 		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
@@ -112,7 +112,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 // pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
 //
-// The parameter woke is the time at which the loop woke up. The parameter lag is the delay of that wakeup.
+// The first two arguments say when the loop woke up and how late it was.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
 	// Get the view first, and then read the clock. The wait for a sealed lease starts when the leader sees the seal, so an

@@ -47,7 +47,7 @@ type Config struct {
 // ErrUncertain means that Config.Certain returned false.
 var ErrUncertain = errors.New("another coordinator may have taken over")
 
-// Hello identifies the agent and the session that request a lease.
+// Hello is an agent's request to open a lease. It identifies the agent and its session.
 type Hello struct {
 	Node string
 	fence.Hello
@@ -72,11 +72,10 @@ type Activity struct {
 	Seen bool
 	// Connected is true while a session is open.
 	Connected bool
-	// Expired is true if all acknowledged renewals have expired, even with the worst clock drift. This includes renewals from
-	// before the coordinator restarted.
+	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
+	// from before the coordinator restarted.
 	Expired bool
-	// RestartGrace is how much longer the agent may stay down for a planned restart that it announced. It is 0 if there is no
-	// such restart.
+	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
 }
 
@@ -140,8 +139,8 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec converts a fence record to its stored form. It leaves the field Certainty at zero, because only one coordinator is active
-// at a time.
+// Spec converts a fence record to its stored form. NodeLease.Certainty stays zero. That field is needed only with several active
+// coordinators.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -250,10 +249,10 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal. If it returns an error, the session must end. It does no I/O.
+// Renew acknowledges a renewal. It does no I/O. If it returns an error, the session must end.
 //
-// The parameter synced is true once the agent has received all its assignments. The parameter maxRemaining is the longest time
-// for which any fenced pod on the node may still run.
+// Pass synced=true once the agent has received all its assignments. maxRemaining is the longest time for which any fenced pod on
+// the node may still run.
 func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -298,7 +297,7 @@ func (l *Leases) Closed(node string, session int64) {
 	}
 }
 
-// Bye records that an agent is shutting down. The parameter restart is the time within which the agent expects to be back.
+// Bye records that an agent is shutting down. The agent expects to be back within the given duration.
 func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()

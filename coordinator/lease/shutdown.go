@@ -103,8 +103,8 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	return acked, closed
 }
 
-// lowerAll performs the queued writes that lower extended leases to the normal TTL. If a write fails, the node's next renewal
-// queues that write again.
+// lowerAll performs the queued writes, which reset extended leases to the normal TTL. A failed write is queued again at the
+// node's next renewal.
 func (l *Leases) lowerAll(ctx context.Context) {
 	for node, s := range l.allSlots() {
 		s.mu.Lock()

@@ -9,8 +9,8 @@ type Feasibility struct{ scheduler *scheduler }
 // NewFeasibility returns a snapshot of nodes. The caller must not modify them afterwards.
 func NewFeasibility(nodes []Node) *Feasibility { return &Feasibility{newScheduler(nodes, nil)} }
 
-// Fits reports whether the pod certainly fits on some node. It always returns false if pod affinity, pod anti-affinity or
-// topology spread is involved. Use Place in that case.
+// Fits is a quick check for a node that can take the pod. True means that there is such a node. The result is always false if pod
+// affinity, pod anti-affinity or topology spread is involved. Use Place in that case.
 func (s *Feasibility) Fits(p *Pod) bool {
 	if s.scheduler.interPod || len(p.Spread) > 0 || hasInterPodTerms(p.Affinity) {
 		return false

@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked is the limit for ranking nodes in advance. If at most this many nodes have a pod's images, a search first
-	// ranks all of those nodes. If more nodes have the images, the normal search order quickly finds such a node.
+	// maxPreranked decides when a pod's images count as rare. If at most this many nodes have the images, a search ranks all of
+	// those nodes first. For more common images, the normal search order quickly finds a node that has them.
 	maxPreranked = 256
 )
 
@@ -31,7 +31,7 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	p.Images = slices.Compact(p.Images)
 }
 
-// noSpaceFor checks whether one of the pod's images recently did not fit on the node's disk. It returns that image, or "".
+// noSpaceFor returns an image of the pod for which the node recently ran out of disk space. It returns "" if there is none.
 func (n *node) noSpaceFor(p *Pod) string {
 	for _, image := range n.NoSpaceFor {
 		if slices.Contains(p.Images, image) {
@@ -98,7 +98,7 @@ type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is added to the load of a node that lacks an image. It equals the load of pullPenalty copies of the pod.
+	// load is the penalty that is added to a node's load. It is pullPenalty times the load of the pod.
 	load int64
 }
 
@@ -133,9 +133,9 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that an unvisited node can have. If preferImages has already ranked the nodes that have the
-// images, then all remaining nodes lack an image, and the result includes the image penalty. Without this, a search for a rare
-// image would visit every node.
+// nextUnvisited returns the best rank that an unvisited node can have. For rare images, preferImages has already ranked all nodes
+// that have them. Every unvisited node then lacks an image, so the result includes the image penalty. This lets the search stop
+// early instead of visiting every node.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

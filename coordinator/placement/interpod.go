@@ -11,8 +11,7 @@ import (
 
 // topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains maps each node index to the node's domain. A node without the label maps to the constant none. The field size is
-	// the number of domains.
+	// domains maps each node index to the node's domain, or to -1 if the node lacks the label. There are topology.size domains.
 	domains []int32
 	size    int
 	// incomplete is true if some node lacks the label.
@@ -23,7 +22,7 @@ type topology struct {
 type counter struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// eligible is indexed by node, and is true if the pods on that node are counted. If it is nil, the pods on all nodes are counted.
+	// eligible selects the nodes whose pods are counted. It is indexed by node. A nil slice selects all nodes.
 	eligible []bool
 	// skipTerminating excludes pods that are being deleted.
 	skipTerminating bool
@@ -45,10 +44,10 @@ func (c *counter) add(node int32) {
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// forbidden is the number of pods in each domain that use this term for required anti-affinity. It is nil if there are no such pods.
+	// forbidden counts, per domain, the pods whose required anti-affinity contains this term. It is nil if there are no such pods.
 	forbidden []int32
-	// weights is the total weight in each domain of the pods that use this term as a preference. Anti-affinity weights are
-	// negative. The slice is nil if there are no such pods.
+	// weights is indexed by domain. Each pod that has this term as a preference adds the term's weight to its domain.
+	// Anti-affinity weights are negative. The slice is nil if there are no such pods.
 	weights []int64
 }
 
@@ -104,17 +103,16 @@ type interPodRules struct {
 	// own required affinity terms.
 	affinity    []*counter
 	matchesSelf bool
-	// hard lists the topology spread constraints with DoNotSchedule. The field soft lists the constraints with ScheduleAnyway.
+	// These are the topology spread constraints. Hard constraints use DoNotSchedule, and soft constraints use ScheduleAnyway.
 	hard          []*spread
 	soft          []*spread
 	preferred     []preferredTerm
 	weightedTerms []*term // the matchingTerms that have weights
-	// When a pod of this search is placed, the scheduler applies these contributions. It also increments each counter in the list
-	// "counted".
+	// Placing a pod of this search applies these contributions and increments the counters below.
 	contributions []contribution
 	counted       []*counter
 	podSet        *podSet
-	// These fields record how many of the scheduler's terms and counters syncInterPodRules has already processed.
+	// syncInterPodRules has already processed this many of the scheduler's terms and counters.
 	terms, counters int
 }
 
@@ -128,7 +126,7 @@ type preferredTerm struct {
 type spread struct {
 	*counter
 	maxSkew int32
-	// domains is true for each domain that has an eligible node. The field size is the number of such domains.
+	// domains marks the domains that have an eligible node. Their number is spread.size.
 	domains    []bool
 	size       int32
 	minPods    int32 // pods in the emptiest domain, set by updateSpreadMinima
@@ -197,7 +195,7 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf returns what a pod with the given namespace and affinity adds to the totals of its terms. Results are cached.
+// contributionsOf returns a pod's contributions, based on its namespace and its inter-pod terms. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -267,7 +265,7 @@ func (f *scheduler) count(c *counter) *counter {
 	return c
 }
 
-// initInterPodRules creates the counters for a new search for pods like p.
+// initInterPodRules initializes the new search s. It creates the counters for the inter-pod rules of p.
 func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	if !f.interPod {
 		return
@@ -328,7 +326,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 		out.self = 1
 	}
 	out.domains = make([]bool, count.topology.size)
-	var labels []*topology // as in Kubernetes, a node needs the keys of all constraints with the same WhenUnsatisfiable
+	var labels []*topology // as in Kubernetes, a node is eligible only if it has all of these labels
 	for i := range p.Spread {
 		if k := &p.Spread[i]; k.WhenUnsatisfiable == c.WhenUnsatisfiable {
 			labels = append(labels, f.topology(k.TopologyKey))
@@ -349,7 +347,8 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 }
 
 // eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
-// Otherwise a lost zone would remain the domain with the fewest pods, and maxSkew would keep its pods from moving to other zones.
+// Otherwise a lost zone would always count as the emptiest domain. To satisfy maxSkew, pods would then have to stay in the lost
+// zone.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready {
 		return false
@@ -395,8 +394,8 @@ func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	}
 }
 
-// filterInterPod checks a node against the inter-pod rules. It returns the reason for rejecting the node, or the constant "fits".
-// Call updateSpreadMinima first.
+// filterInterPod checks a node against the inter-pod rules. It returns the reason for rejecting the node, if any. Call
+// updateSpreadMinima first.
 func (s *interPodRules) filterInterPod(node int32) reason {
 	for _, c := range s.antiAffinity {
 		if d := c.topology.domains[node]; d != none && c.pods[d] > 0 {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// node is a Node together with its remaining capacity. The capacity never grows during a round of placement. The fields that scan
-// reads are declared first, for better CPU cache locality.
+// node is a Node together with its remaining capacity. The capacity never grows during a round of placement. For better CPU cache
+// locality, the fields used by scheduler.scan come first.
 type node struct {
 	load       int64
 	free       spec.ResourceList
@@ -25,7 +25,7 @@ type node struct {
 // owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod reserves resources and host ports for a pod. The parameter owner is the index of the pod's owner, or the constant none.
+// addPod reserves resources and host ports for a pod. The pod's owner is given as an index, or as -1 if the owner is not tracked.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
@@ -67,8 +67,8 @@ func (n *node) updateLoad() {
 	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
 }
 
-// share computes which fraction of the node's CPU and which fraction of its memory a request takes. It returns the larger
-// fraction, in thousandths.
+// share returns the size of a request relative to the node, in thousandths. It computes this for CPU and for memory, and returns
+// the larger value.
 func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	of := func(part, all int64) int64 {
 		if all <= 0 {
@@ -79,8 +79,7 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejecting the node, or the
-// constant "fits".
+// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejecting the node, if any.
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:

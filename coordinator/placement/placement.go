@@ -24,11 +24,12 @@ const (
 	Mounts
 	// Root means that the agent runs as root and can fully isolate pods.
 	Root
-	// Privilege means that the node allows the settings that spec.PodSpec.Privilege reports.
+	// Privilege means that the node allows privileged pod settings (see spec.PodSpec.Privilege).
 	Privilege
-	// ImageRoot means that containers with an image may run as root. A node provides it if the node provides RunImages or Privilege.
+	// ImageRoot means that containers with an image may run as root. Every node with RunImages or Privilege also has this feature.
 	ImageRoot
-	// RunImages means that the node runs images instead of ignoring them. A container without a command needs such a node.
+	// RunImages means that the node runs containers from their images. Other nodes ignore the image, so they cannot run a
+	// container that has no command.
 	RunImages
 )
 
@@ -46,7 +47,8 @@ type Node struct {
 	LastChoice bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
-	// NoImages explains why the node is unable to run images. It is empty if images work or are disabled by a flag.
+	// NoImages explains why the node is unable to run images. It is empty if the node can run them. It is also empty if a flag
+	// disables images.
 	NoImages string
 	// Images lists the node's stored images. NoSpaceFor lists the images that recently did not fit on its disk.
 	Images     []spec.NodeImage
@@ -107,7 +109,7 @@ type Pod struct {
 	ExcludeNode string
 }
 
-// PodOf converts a pod that needs a node. The result shares maps and slices with p.
+// PodOf converts an unbound pod to the scheduler's Pod type. The result shares maps and slices with p.
 func PodOf(p *spec.Pod) Pod {
 	s := &p.Spec
 	out := Pod{
@@ -133,7 +135,7 @@ func PodOf(p *spec.Pod) Pod {
 	return out
 }
 
-// BoundOf converts a pod that already has a node. The result shares maps and slices with p.
+// BoundOf converts a bound pod to the scheduler's Bound type. The result shares maps and slices with p.
 func BoundOf(p *spec.Pod) Bound {
 	b := Bound{
 		Requests: p.Spec.Requests(), HostPorts: p.Spec.HostPorts(), Namespace: p.Namespace, Labels: p.Labels, Affinity: affinityOf(&p.Spec),

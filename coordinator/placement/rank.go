@@ -10,15 +10,14 @@ type rank struct {
 	index int32
 }
 
-// score measures how well a node matches a pod's preferences. A lower score is better. The method compare defines the priority of
-// the fields.
+// score measures how well a node matches a pod's preferences. A lower score is better. See score.compare for the priority of the fields.
 type score struct {
 	unusable   bool // the node lacks an image, and the pull policy is Never
 	pulls      bool // a moving pod would have to wait for an image pull
 	lastChoice bool
 	softTaints int32 // number of untolerated PreferNoSchedule taints
 	weight     int64 // total weight of the matching affinity preferences, times -1
-	skew       int64 // matching pods in the node's domains, for ScheduleAnyway constraints
+	skew       int64 // number of matching pods in the node's domains (ScheduleAnyway constraints only)
 }
 
 // usage orders nodes with equal scores: fewest pods of the same owner first, then lowest load, then fewest pods.
@@ -31,7 +30,7 @@ func (f *scheduler) rank(s *search, n *node) rank {
 	return rank{score: s.nodeScore(n.index, n.lastChoice), usage: s.usageOf(n), index: n.index}
 }
 
-// nodeScore returns the score of a node without inter-pod preferences.
+// nodeScore returns a node's score. It ignores inter-pod preferences.
 func (s *search) nodeScore(node int32, last bool) score {
 	w := score{lastChoice: last}
 	if s.preferences != nil {
@@ -45,7 +44,7 @@ func (s *search) nodeScore(node int32, last bool) score {
 	return w
 }
 
-// usageOf returns the usage of a node, as it applies to the pods of this search. It adds a penalty if the node lacks one of their images.
+// usageOf returns a node's usage for this search. It adds a penalty if the node lacks a required image.
 func (s *search) usageOf(n *node) usage {
 	if s.images.missingOn(n.index) {
 		return s.images.adjustUsage(n.usageFor(s.owner))

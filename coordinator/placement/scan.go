@@ -20,8 +20,7 @@ type scanState struct {
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages contains the sort key of each node, by node index. The field logged is the number of entries of scheduler.log that
-	// have been applied to this list.
+	// usages contains the sort key of each node, by node index. It reflects the placements in scheduler.log[:logged].
 	usages []usage
 	logged int
 }
@@ -46,14 +45,13 @@ func (o *order) update(f *scheduler) {
 	}
 }
 
-// scans reports whether the search has rules that require a scan.
+// scans reports whether the search must scan the nodes instead of using its priority queue.
 func (s *search) scans() bool {
 	return len(s.affinity)+len(s.hard)+len(s.soft)+len(s.preferred)+len(s.weightedTerms) > 0
 }
 
-// scan returns the index of the best node, or the constant none if no node fits. It visits the least used nodes first, so it
-// prefers a later node only if that node has a strictly better score. It stops early if a node has the best possible score (see
-// scoreBound).
+// scan returns the index of the best node, or -1 if no node fits. It visits the least used nodes first. If two nodes have the
+// same score, the first one wins. The scan stops early at a node with the best possible score (see scoreBound).
 func (f *scheduler) scan(s *search, p *Pod) int {
 	f.updateOrder(s, p)
 	s.updateSpreadMinima()
@@ -144,8 +142,8 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight returns the highest weight of any node. The parameter best is the highest weight of any domain. A node without the
-// topology label has the weight 0.
+// maxWeight returns the highest weight of any node, given the highest weight of any domain. The two can differ, because a node
+// without the topology label has the weight 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)
@@ -153,7 +151,7 @@ func (t *topology) maxWeight(best int64) int64 {
 	return best
 }
 
-// fullScore returns the score of a node including inter-pod preferences.
+// fullScore is like nodeScore, but also includes inter-pod preferences.
 func (s *search) fullScore(node int32, last bool) score {
 	w := s.nodeScore(node, last)
 	for i := range s.preferred {

@@ -14,12 +14,12 @@ const none = -1
 // scheduler is the state of one round of placement.
 type scheduler struct {
 	nodes    []*node
-	owners   map[string]int32 // maps the UID of each owner of the pods being placed to an index
+	owners   map[string]int32 // index of each owner by UID; covers only the pods of this round
 	shapes   map[string]*search
 	rankings map[string]*ranking // keyed by tolerations and preferred node affinity
 	placed   int
 	log      []int32 // the chosen node of each placed pod, in order
-	all      *order  // all nodes by usage, ignoring owners; nil before the first scan
+	all      *order  // all nodes, sorted by load and pod count; nil before the first scan
 	writer   keyWriter
 	images   imageIndex
 	// anySoftTaint is true if any node has a PreferNoSchedule taint. anyLastChoice is true if any node has LastChoice set.
@@ -27,9 +27,9 @@ type scheduler struct {
 	interPodState
 }
 
-// ranking is a snapshot of the schedulable nodes, sorted with the best node first. The order ignores the owners of pods, so that
-// new searches can share the snapshot as their starting point. The field "at" is the number of pods that were placed before the
-// snapshot.
+// ranking is a snapshot of the schedulable nodes, sorted with the best node first. New searches share it as their starting point.
+// Their pods have different owners, so the order ignores how many pods of each owner a node runs. The snapshot was taken after
+// ranking.at pods had been placed.
 type ranking struct {
 	ranks []rank
 	at    int
@@ -50,8 +50,8 @@ type search struct {
 	preferences  []preference
 	unvisited    []rank            // the rest of the shared ranking
 	visited      []rank            // min-heap of the re-ranked nodes that may still fit
-	explanations map[string]string // why these pods fit nowhere, by Pod.ExcludeNode
-	explainedAt  int               // value of scheduler.placed for which explanations is valid
+	explanations map[string]string // cached results of scheduler.explain, keyed by Pod.ExcludeNode
+	explainedAt  int               // value of scheduler.placed when the explanations were cached
 	images       *imagePenalty     // nil for pods without images
 	interPodRules
 	scanState
@@ -92,7 +92,7 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	return f
 }
 
-// owner returns the index of the owner with the given UID. It returns the constant none if no pod of this round has that owner.
+// owner returns the index of the owner with the given UID, or -1 if no pod of this round has that owner.
 func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
@@ -103,7 +103,7 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the shared ranking that is the starting point of a search for p.
+// rankingFor returns the shared ranking for p. A new search starts from this ranking.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -135,7 +135,7 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the search for all pods with the same placement requirements as p. It creates the search on first use.
+// search returns the search for p, and creates it on first use. Pods with the same placement requirements share one search.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -151,8 +151,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a pod does not fit on a node, or the constant "fits". Normally a rejected node stays rejected for
-// the rest of the round. The exceptions are rejections by Pod.ExcludeNode, and searches that use scan.
+// filter returns the reason why a pod does not fit on a node, if any. A search normally does not try a rejected node again. It
+// does try again if the reason was Pod.ExcludeNode, or if it uses scheduler.scan.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -185,7 +185,7 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInIndex returns the index of the best node in the search's priority queue, or the constant none if no node fits.
+// findInIndex returns the index of the best node in the search's priority queue, or -1 if no node fits.
 func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	var left []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
 	best := none

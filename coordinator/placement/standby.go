@@ -91,8 +91,8 @@ func (s *standbys) choose(g *Group) (best *node) {
 }
 
 // candidates first yields the nodes that have the images, and then yields all nodes. In both lists, the previous standby node
-// comes first. A hash of the image names decides at which position each list continues. As a result, groups with the same images
-// share a node, and other groups are spread over the fleet.
+// comes first. The other nodes follow, starting at an offset that is a hash of the image names. As a result, groups with the same
+// images share a node, and other groups are spread over the fleet.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

@@ -58,8 +58,8 @@ type Allocation struct {
 	CIDR netip.Prefix
 }
 
-// Decide allocates the lowest free CIDRs to the nodes that need a CIDR, in the order of the node names. If the pool has too few
-// free CIDRs, the result shortage contains a message for the user.
+// Decide allocates a CIDR to each node that needs one. It visits the nodes in name order and takes the lowest free CIDR. If the
+// pool runs out, the second result is a message for the user.
 func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // used ranges larger than a /24

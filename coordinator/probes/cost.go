@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// idleSlack is added to the time for which a probe may have no results before it counts as idle. It allows for delivery delays:
-// agents send results once per second, or less often under load.
+// idleSlack is extra time to wait for a probe's results before the probe counts as idle. Results can arrive late, because agents
+// send them only once per second, or less often under load.
 const idleSlack = 5 * time.Second
 
 // Cost is the average resource use of a probe over its recent attempts.
@@ -38,8 +38,8 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
-// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The parameter quiet is the time since
-// the last attempt arrived. The probe counts as idle if that time exceeds 2 × max(period, longest attempt) + idleSlack.
+// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The last argument is the time since
+// the latest attempt arrived. The probe counts as idle if that time exceeds 2 × max(period, longest attempt) + idleSlack.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured, total := 0, time.Duration(0)

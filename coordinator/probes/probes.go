@@ -19,15 +19,14 @@ import (
 const (
 	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
-	// minGarbage is a threshold for cleaning up the sorted list of pods. With fewer removed pods than this, the cleanup is not
-	// worth its cost.
+	// minGarbage is the minimum number of removed pods that makes a cleanup of Table.order worthwhile.
 	minGarbage = 1000
 )
 
 // Key identifies a probe under one binding of its pod.
 type Key struct {
 	spec.ProbeID
-	// Epoch is the binding's epoch. It keeps a pod's previous node from updating the probe.
+	// Epoch is the binding's epoch. After a pod has moved, updates from its previous node have an old epoch and are ignored.
 	Epoch int64
 }
 
@@ -88,7 +87,7 @@ type pod struct {
 }
 
 // entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
-// result. The fields that are needed for every result are therefore declared first, and the pod struct does not have to be read.
+// result. To reduce the misses, all fields needed for recording are at the start of this struct.
 type entry struct {
 	// epoch is a copy of the pod's epoch, or noEpoch after the pod was removed.
 	epoch int64
@@ -223,8 +222,8 @@ type Table struct {
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
-	// order is the sorted list of pods. The list unsorted contains the pods that were added since the last sort. The field
-	// garbage is the number of removed pods that are still in these two lists.
+	// order lists the pods in sorted order. New pods wait in Table.unsorted until the next sort. Both lists may still contain
+	// removed pods, which are counted in Table.garbage.
 	order, unsorted []*pod
 	garbage         int
 	// verdicts counts the probes by verdict.
@@ -322,7 +321,7 @@ func (t *Table) forget(p *pod) {
 	}
 }
 
-// Forget removes a pod's probes, unless they were declared for a later epoch.
+// Forget removes a pod's probes. It does nothing if the table has the pod with a higher epoch.
 func (t *Table) Forget(uid string, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -331,7 +330,7 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep removes the pods for which the callback returns false. Pods that were declared after the given epoch are always kept.
+// Keep removes each pod for which the callback returns false. It never removes a pod whose epoch is higher than the given epoch.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -508,12 +507,15 @@ type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
-	// delivered is the set of rows that the watcher has received. The set "changed" contains the rows with undelivered changes.
-	// The slice "order" queues those rows for delivery.
+	// These fields track the delivery of rows:
+	//   - delivered: the rows that the watcher has received
+	//   - changed: the rows with undelivered changes
+	//   - order: the queue of changed rows
 	delivered, changed map[*entry]bool
 	order              []*entry
-	// initial is the number of queued rows that belong to the initial list. The field skipped is the number of queued rows that
-	// no longer need to be delivered.
+	// These fields count queued rows:
+	//   - initial: the rows that belong to the initial list
+	//   - skipped: the rows that no longer need to be delivered
 	initial, skipped int
 }
 

@@ -127,8 +127,8 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// Ago first contains the absolute time of the restart, so that unchanged reports compare equal. It is converted before
-		// the report is sent.
+		// The age of a restart changes constantly, so every report would look new. Compare the reports with the absolute time in
+		// Ago, and set the real age just before sending.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
@@ -151,8 +151,8 @@ func (f *fleet) act(c *container) {
 	f.sendReports(c.Node)
 }
 
-// deliver delivers the oldest message to the agent if down is true, and otherwise the oldest message from the agent. It returns
-// false if no message is waiting.
+// deliver delivers the oldest waiting message in one direction. Pass down=true for the direction from the coordinator to the
+// agent. It returns false if no message is waiting.
 func (f *fleet) deliver(node string, down bool) bool {
 	l := f.links[node]
 	switch {

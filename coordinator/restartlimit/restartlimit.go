@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long the Limiter waits for an agent to confirm that a permit is revoked. After that time, the Limiter also
-// revokes the permit of another pod.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that a permit is revoked. After that time, the Limiter
+// tries to free a permit from another pod.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -36,8 +36,8 @@ type Decision struct {
 	Since time.Duration
 	// Pods, Max, Failing and Deferred are the pod counts described in the package comment.
 	Pods, Max, Failing, Deferred int
-	// Unknown is the number of pods whose agents have not reported yet. It drops to 0 once the Limiter has existed for the
-	// duration ReleaseAfter.
+	// Unknown is the number of pods whose agents have not reported yet. It is always 0 once the Limiter is older than the
+	// ReleaseAfter setting.
 	Unknown int
 	// Recheck is the time at which Decide must be called again, even if there is no new input. It is 0 if no such call is needed.
 	Recheck time.Duration
@@ -47,8 +47,8 @@ type Decision struct {
 type pod struct {
 	Pod
 	known bool
-	// allowed is true if the pod has a restart permit. The field version increases whenever that changes. After a permit is
-	// revoked, maybeAllowed stays true until the agent confirms the revocation.
+	// allowed is true if the pod has a restart permit. Each grant or revocation increases pod.version. After a revocation,
+	// maybeAllowed stays true until the agent has confirmed it.
 	allowed, maybeAllowed bool
 	version               uint64
 	revokedAt             time.Duration
@@ -79,7 +79,7 @@ type Limiter struct {
 	releasedAt time.Duration
 }
 
-// New returns a Limiter without pods. The given version must be higher than the version of every permit that an earlier Limiter issued.
+// New returns a Limiter without pods. The given version must be higher than all permit versions of earlier Limiters.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
@@ -141,8 +141,8 @@ func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	return s
 }
 
-// size returns the number of pods from which the limit is computed. It starts with the actual number of pods or settings.Min,
-// whichever is larger. The result never exceeds the desired number of replicas.
+// size returns the pod count on which the limit is based. This is the number of pods, raised to at least settings.Min and then
+// capped at the desired number of replicas.
 func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
@@ -237,8 +237,8 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit runs while too many pods are failing. It revokes all permits, except for the one deferred pod that is currently allowed
-// to restart. When the time has come, it allows the next deferred pod to restart.
+// limit runs while too many pods are failing. It lets at most one deferred pod restart (g.release), and revokes the permits of
+// all other pods. The package comment explains when the next pod is released.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -302,7 +302,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 		switch {
 		case g.counted(now, p) && counted <= d.Max:
 			g.set(now, p, true)
-		case g.counted(now, p): // the pod is already counted, but the limit is exceeded
+		case g.counted(now, p): // no permit while the limit is exceeded, even for a pod that already counts
 		case counted < d.Max:
 			counted++
 			g.set(now, p, true)
@@ -335,7 +335,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		turn := make(map[*pod]int, len(free)) // for each pod, how many pods on its node get a permit before it
+		turn := make(map[*pod]int, len(free)) // each pod's position in the queue for permits on its node
 		for _, p := range free {
 			turn[p] = onNode[p.Node]
 			onNode[p.Node]++

@@ -57,8 +57,7 @@ type owner struct {
 	pods map[spec.ObjectName]restartlimit.Pod
 	// stale is true if the Deployment or its pods have changed since the last decision.
 	stale bool
-	// limiter is nil before the first decision, and while the restart limit is disabled. The field off is true only while the
-	// limit is disabled.
+	// limiter is nil before the first decision, and while the restart limit is disabled. In the second case, owner.off is true.
 	limiter  *restartlimit.Limiter
 	off      bool
 	settings spec.RestartLimit
@@ -81,7 +80,7 @@ type Table struct {
 	// startRevision is the revision of the first view that the table has seen. A pod that was bound after this revision cannot
 	// have a permit from an earlier coordinator.
 	startRevision int64
-	// decided is true once all Deployments of the first view have been processed.
+	// decided is true once the table has processed all Deployments that existed when it started.
 	decided bool
 }
 
@@ -211,7 +210,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		was := o.last.Limiting
 		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
-			if !o.off { // wake the nodes, so that deferred restarts proceed
+			if !o.off { // the limit was just disabled, so the nodes may run their deferred restarts
 				for _, p := range o.pods {
 					nodes[p.Node] = true
 				}

@@ -28,7 +28,8 @@ const (
 	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
 )
 
-// baseRevision returns the first revision of a restored store. It is higher than any revision that the lost store can have reached.
+// baseRevision returns the first revision of a restored store. The original store may have kept running after the snapshot, but
+// it cannot have reached this revision.
 func baseRevision(revision int64, taken, now time.Time) int64 {
 	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
 }
@@ -167,7 +168,7 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 	switch {
 	case err == nil:
 	case family == store.ConfigMaps, family == store.Secrets:
-		return true, nil // the coordinator logs the object at start-up and runs without its data
+		return true, nil // not fatal: the coordinator logs the unreadable object at start-up
 	case family != store.Events:
 		return false, fmt.Errorf("record %s of the snapshot is %w: %w", r.Key, store.ErrDamaged, err)
 	}

@@ -90,7 +90,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			}
 			return rev
 		}
-		// The binding must get the same revision as in the snapshot. Write the pod repeatedly until that revision is the next one.
+		// The binding must get the same revision as in the snapshot. Advance the store to just before that revision by rewriting the pod.
 		name := spec.ObjectName{Namespace: "default", Name: "db"}
 		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}}) < epoch-1 {
 		}
@@ -141,7 +141,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			moved++
 		}
 	}
-	for range 100 { // repeat until both outcomes have occurred
+	for range 100 { // repeat until the random scenarios include a confirmed binding and a move
 		if rapid.Check(t, scenario); confirmedCount > 0 && moved > 0 {
 			break
 		}

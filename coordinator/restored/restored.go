@@ -38,8 +38,8 @@ type State struct {
 	Longest time.Duration `json:"longest_ns"`
 	// Pending is true until all unconfirmed bindings have been rewritten.
 	Pending bool `json:"pending"`
-	// Replaced is true once all pods of the failover class "fast" are ready. Each agent may then stop the pods that are not
-	// assigned to its node.
+	// Replaced is true once all pods with the failover class "fast" are ready on their assigned nodes. Agents may then stop any
+	// leftover pods (see SpareOthers).
 	Replaced bool `json:"replaced,omitempty"`
 }
 
@@ -83,18 +83,20 @@ type Recovery struct {
 	over atomic.Bool
 
 	mu sync.Mutex
-	// confirmed is the set of bindings whose node still has the pod. The set superseded contains the UID of each pod for which
-	// some node has reported a later epoch. The set reported contains the nodes that have sent the list of their local pods.
+	// These sets are built from the agents' reports:
+	//   - confirmed: the bindings whose node still has the pod
+	//   - superseded: the UIDs of the pods that some node has with a later epoch
+	//   - reported: the nodes that have reported their local pods
 	confirmed  map[binding]bool
 	superseded map[string]bool
 	reported   map[string]bool
-	// names maps pod UIDs to pod names. The field seen is the last view whose pods were added to the map.
+	// names maps pod UIDs to pod names. It was last updated from the view in Recovery.seen.
 	names map[string]spec.ObjectName
 	seen  *store.View
 }
 
-// New starts the recovery period. Call it before acknowledging any lease renewal. The function now must read a monotonic clock.
-// The Recovery has no effect if the store was never restored, or if the period ended before this coordinator started.
+// New starts the recovery period. Call it before acknowledging any lease renewal. The given clock must be monotonic. The Recovery
+// has no effect if the store was never restored, or if the period ended before this coordinator started.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
 	s, _, _, err := Load(v)
 	if err != nil {
@@ -162,8 +164,8 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
-// SpareOthers reports whether agents should keep pods running that are not assigned to them. This is the case after a restore,
-// until the replacements for those pods are ready. It never applies to fenced pods.
+// SpareOthers reports whether an agent should leave a pod running even if the pod is not assigned to its node. This is the case
+// after a restore, until the replacements for such pods are ready. It never applies to fenced pods.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
@@ -226,9 +228,9 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 // Rewrites returns transactions that give new epochs to restored bindings. A binding needs a new epoch if its node has not
 // confirmed it, or if some node has reported a later epoch.
 //
-// Until all old leases have expired, only pods of the failover class "fast" are included, because they may briefly run twice.
-// Their node must have sent its list of pods. A finished pod is included only if its node has sent that list and the pod is not
-// in it.
+// While old leases may still be valid, Rewrites handles only the failover class "fast", because those pods may briefly run twice.
+// During that time, it also skips the nodes that have not reported their local pods yet. A finished pod always waits for its
+// node's report.
 func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)

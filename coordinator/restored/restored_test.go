@@ -219,8 +219,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		// The user changes the failover class to fenced. The pod may then have moved as a fenced pod after the snapshot, so it
-		// has to wait.
+		// Change the failover class to fenced. A fenced instance may have started on another node after the snapshot, so the
+		// binding must not be rewritten yet.
 		fenced := pod.Clone()
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
@@ -391,7 +391,7 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	if err := w.Err(); !errors.Is(err, store.ErrCompacted) {
 		t.Errorf("watch from before the restore: got %v, want %v", err, store.ErrCompacted)
 	}
-	// Conditions on the old epochs still succeed, and new epochs are higher.
+	// A write that is conditional on an epoch from the snapshot still succeeds. It creates a higher epoch.
 	key := store.BindingKey(name(7))
 	rev, err := db.Commit(t.Context(), store.Txn{
 		If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{

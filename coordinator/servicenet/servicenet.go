@@ -20,9 +20,9 @@ import (
 // Default is the default network of cluster IPs.
 const Default = "10.96.0.0/16"
 
-// Choose returns the network of cluster IPs to use if --service-cidr is not set. A cluster that listens on loopback gets one of
-// 1,023 networks of size /19 in 127.128.0.0/9. Such a network rarely collides with another cluster on the same machine, and never
-// captures real traffic.
+// Choose returns the default for --service-cidr. A cluster that listens on loopback gets one of 1,023 networks of size /19 in
+// 127.128.0.0/9. Two clusters on one machine therefore rarely get the same network. These are loopback addresses, so they cannot
+// conflict with real hosts.
 func Choose(clusterID string, loopback bool, v *store.View) netip.Prefix {
 	n := crc32.ChecksumIEEE([]byte(clusterID)) % 1023
 	own := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + n/8), byte(n % 8 * 32), 0}), 19)
@@ -189,9 +189,9 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 	return nil
 }
 
-// search passes the numbers from 0 to size-1 to the callback accept, until the callback returns true. It reports whether that
-// happened. The first number depends only on a hash of the Service's name, so a dry run gets the same result as the real request.
-// The lowest numbers are tried last, because manifests often request them explicitly.
+// search tries the numbers from 0 to size-1 until the callback accepts one. It returns false if the callback rejects them all.
+// The first number depends only on a hash of the Service's name, so a dry run gets the same result as the real request. The
+// lowest numbers are tried last, because manifests often request them explicitly.
 func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	low, start := min(size/16, 256), crc32.ChecksumIEEE([]byte(s.Key().String()))%size
 	for i := range size {

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// slowStore is a store with slow responses. It stops responding once the field cut is true.
+// slowStore is a store with slow responses. It stops responding once slowStore.cut is true.
 type slowStore struct {
 	store.Store
 	delay time.Duration

@@ -32,7 +32,7 @@ import (
 )
 
 const (
-	// TTL is the duration of the etcd lease. After the lease has expired, the next coordinator waits for the same duration again.
+	// TTL is the duration of the etcd lease. After the lease has expired, the next coordinator waits one more TTL before it takes over.
 	TTL = 15 * time.Second
 	// proofTTL is how long a successful proof (see prove) keeps the claim valid, measured from the time at which the proof was
 	// sent. It is shorter than TTL to allow for clock drift.
@@ -53,8 +53,8 @@ var (
 
 // record describes the coordinator that is active, or that was active last. It is stored as JSON.
 type record struct {
-	// Owner identifies one start of a coordinator, and Home identifies its data directory. A coordinator with the same Home may
-	// take over immediately. It holds the lock on the directory, which proves that the earlier coordinator has exited.
+	// Owner identifies one start of a coordinator. Home identifies its data directory. A new coordinator with the same Home may
+	// take over immediately. Only one process can lock the directory, so the earlier coordinator must have exited.
 	Owner, Home string
 	// Name is the coordinator's name, for logs.
 	Name string
@@ -223,7 +223,7 @@ func (c *Claim) Revision() int64 { return c.revision }
 // Run renews the claim until ctx is canceled. It returns ErrLost if the store does not confirm the claim in time, or reports that
 // the claim is gone.
 func (c *Claim) Run(ctx context.Context) error {
-	failure := errors.New("no proof in time") // reported if there was no attempt, for example after a suspend
+	failure := errors.New("no proof in time") // used if the claim expires before any renewal, as after a system suspend
 	pause := interval
 	for wake.Sleep(ctx, min(pause, c.left())) {
 		if !c.Valid() {

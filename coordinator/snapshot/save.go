@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Save creates a snapshot file at path, with mode 0600. The callback write produces the content. The file appears atomically,
-// after it has been synced and verified. If path exists and replace is false, the error matches [os.ErrExist].
+// Save creates a snapshot file at path, with mode 0600. The callback produces the content. The file appears atomically, after it
+// has been synced and verified. With replace=false, an existing file causes an error that matches [os.ErrExist].
 func Save(path string, replace bool, write func(io.Writer) error) (*Summary, error) {
 	f, err := os.CreateTemp(filepath.Dir(path), tempPattern(filepath.Base(path)))
 	if err != nil {

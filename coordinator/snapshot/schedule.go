@@ -18,8 +18,8 @@ import (
 const (
 	// timeLayout is the end of a scheduled snapshot's file name. Names in this format sort by time.
 	timeLayout = "20060102T150405Z.snapshot"
-	// maxSleep is the longest time for which the scheduler sleeps. Within this time, it retries a failed snapshot and notices a
-	// change of the clock.
+	// maxSleep limits how long the scheduler sleeps. Waking up regularly lets the scheduler retry a failed snapshot and notice
+	// clock changes.
 	maxSleep = time.Minute
 )
 
@@ -56,7 +56,7 @@ type Scheduler struct {
 	last, failures atomic.Int64
 }
 
-// NewScheduler returns a scheduler for the cluster with the given ID. The callback write produces the content of one snapshot.
+// NewScheduler returns a scheduler for the cluster with the given ID. The callback produces the content of one snapshot.
 func NewScheduler(s Schedule, cluster string, write func(context.Context, io.Writer) error, log *slog.Logger) *Scheduler {
 	return &Scheduler{schedule: s, prefix: "muster-" + cluster + "-", write: write, log: log}
 }
@@ -103,9 +103,10 @@ func (s *Scheduler) saveIfDue(ctx context.Context) error {
 	return err
 }
 
-// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It removes temporary files that a crash
-// has left behind. It ignores snapshots with a date in the future. Otherwise, after the clock is set back, no snapshot would be
-// saved until that date.
+// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It also removes temporary files left by a crash.
+//
+// If the clock was set back, a snapshot can have a future date. Such a snapshot is ignored, because it would delay the next
+// snapshot until that date.
 func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
 	if err := os.MkdirAll(s.schedule.Dir, 0o700); err != nil {
 		return nil, err

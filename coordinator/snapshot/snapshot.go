@@ -145,7 +145,7 @@ func (w *Writer) Add(r Record) error {
 	return w.frame(w.buf)
 }
 
-// check validates a record's key and revisions. The parameter last is the key of the previous record, and the new key must sort after it.
+// check validates a record's key and revisions. The key must sort after "last", which is the key of the previous record.
 func check(r *Record, last string, revision int64) error {
 	switch {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:

@@ -39,8 +39,8 @@ var hashSeed = maphash.MakeSeed()
 // unchanged data. One change costs about 6 µs and 4 KiB, whether the store has 10,000 records or 150,000.
 type View struct {
 	revision int64
-	// generation is the view's sequence number. A page or family with the same generation is not shared with an earlier view. It
-	// may therefore be modified in place while this view is being built.
+	// generation is the view's sequence number. Each page and family records the generation of the view that created it. While a
+	// view is being built, it may modify its own pages and families in place. It must copy older ones, because they are shared.
 	generation uint64
 	families   map[Family]*family
 }
@@ -56,7 +56,7 @@ type page struct {
 	buckets    [buckets][]slot
 }
 
-// slot stores a record with its hash, so that a lookup does not have to load the other records in the bucket.
+// slot is one entry of a bucket. It includes the key's hash, so that a lookup can skip other records without reading them.
 type slot struct {
 	hash   uint64
 	record *Record
@@ -70,7 +70,7 @@ var emptyView = &View{families: map[Family]*family{}}
 // every family. This improves CPU cache locality for code that iterates over one family and looks up records in other families.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate returns the page and the bucket for a hash. A higher hash never gets an earlier position. The method family.fill relies on this.
+// locate returns the page and the bucket for a hash. Positions are in hash order, which family.fill relies on.
 func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
@@ -174,8 +174,8 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view that contains just one family. Use it if you keep a view for a later call of Since. The other families can
-// then be garbage collected.
+// Only returns a view that contains just one family. Use it when you keep an old view to pass to [View.Since] later. The other
+// families can then be garbage collected.
 func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
@@ -407,8 +407,8 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill publishes the first view. It drops all existing subscriptions. They would miss the initial records, which are not
-// delivered as changes.
+// fill publishes the first view. The initial records are not delivered as changes, so existing subscriptions would miss them. For
+// this reason, fill drops those subscriptions.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -420,7 +420,7 @@ func (c *Cache) fill(v *View) {
 	close(c.ready)
 }
 
-// deletions returns a Change for each deleted record. A record counts as deleted if it is in the old view, but not in the list recs.
+// deletions returns a deletion for each record that is in the old view but not in recs.
 func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	now := make(map[Key]bool, len(recs))
 	for i := range recs {
@@ -461,8 +461,8 @@ func (c *Cache) apply(changes Changes) {
 	}
 }
 
-// Wait blocks until the view includes all changes up to the given revision. If other applications write to the same etcd,
-// View.Revision may still be lower than that revision afterwards.
+// Wait blocks until the view includes all changes up to the given revision. View.Revision may still be lower afterwards, because
+// writes by other applications on the same etcd do not create a new view.
 func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	for {
 		c.mu.Lock()
@@ -525,9 +525,8 @@ func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 // followBuffer is the maximum number of batches of changes that Follow queues. If more arrive, Follow starts again from the current view.
 const followBuffer = 4096
 
-// Follow helps the caller to keep state that is derived from the cache up to date. It first passes the current view to the
-// callback reset. It then passes each later batch of changes to the callback apply. If too many batches pile up, Follow calls
-// reset again with the current view. It runs until ctx is canceled.
+// Follow keeps the caller's state in sync with the cache until ctx is canceled. It first calls reset(view) with the current view.
+// It then calls apply(changes) for each later batch. If too many batches pile up, it starts over with the current view.
 func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Changes)) {
 	for ctx.Err() == nil {
 		view, sub := c.Subscribe(followBuffer)

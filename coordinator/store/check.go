@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// CheckTxns validates the keys and limits of one Commit or CommitEach. It checks sizes only for blobs, because the size of other
-// values depends on their encoding.
+// CheckTxns validates the keys and limits of one Commit or CommitEach. It checks the size of a value only if the value is a
+// spec.Blob. The size of other values is unknown until they are encoded.
 func CheckTxns(ts []Txn) error {
 	if len(ts) > MaxOps {
 		return fmt.Errorf("%d transactions, at most %d: %w", len(ts), MaxOps, ErrTooLarge)

@@ -39,8 +39,9 @@ var (
 const (
 	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
 	MaxOps = 120
-	// MaxRoundOps is etcd's default for --max-txn-ops. It limits the sum of two numbers: the transactions in one call, and the
-	// writes in the largest of those transactions. The same limit applies to conditions instead of writes.
+	// MaxRoundOps is etcd's default for --max-txn-ops. Each call must satisfy two limits:
+	//   - number of transactions + most writes in one transaction <= MaxRoundOps
+	//   - number of transactions + most conditions in one transaction <= MaxRoundOps
 	MaxRoundOps = 128
 	// MaxValueBytes limits the size of one encoded record.
 	MaxValueBytes = 1 << 20
@@ -179,8 +180,8 @@ type Store interface {
 	// Watch delivers all changes after the given revision, in order. The changes of one revision always arrive in the same batch.
 	// The watch runs until it fails or ctx is canceled.
 	Watch(ctx context.Context, after int64) Watch
-	// Progress asks all watches to report the current revision in an empty Changes. This is needed because other applications on
-	// the same etcd also raise the revision. The request is asynchronous and best effort.
+	// Progress asks each watch to send an empty batch with the current revision. Other applications on the same etcd also raise
+	// the revision, and a watch does not see their writes. The request is asynchronous and best effort.
 	Progress(ctx context.Context) error
 	// Grant creates a lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
@@ -225,7 +226,7 @@ func (f *Feed) End(err error) {
 	close(f.Out)
 }
 
-// Changes are all the changes of one or more whole revisions.
+// Changes is a batch of changes from one or more revisions. A revision is never split across batches.
 type Changes struct {
 	// Revision is the latest revision in the batch.
 	Revision int64

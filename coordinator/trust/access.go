@@ -28,8 +28,7 @@ const (
 	public class = iota + 1
 	// authenticated is the class of methods that accept any certificate of the cluster.
 	authenticated
-	// The next three classes are for users. The class read needs at least the role viewer. The class write needs at least the
-	// role editor. The class administer needs the role admin.
+	// The next three classes are for users. Their minimum roles are viewer, editor and admin, in that order.
 	read
 	write
 	administer

@@ -41,7 +41,8 @@ func NodeOf(k store.Key) (node string, ok bool) {
 // existed have no record, and use the number 0.
 type nodeRecord struct {
 	Series int64 `json:"series"`
-	// Expires is the time when all certificates of a deleted node have expired. It is zero while the name is in use.
+	// Expires is set when the node is deleted. By this time, all of the node's certificates will have expired. It is zero while
+	// the node's name is in use.
 	Expires time.Time `json:"expires,omitzero"`
 }
 

@@ -260,8 +260,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback extend can add
-// conditions and writes to the transaction, or reject the request.
+// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback can add conditions
+// and writes to the transaction, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
 ) (identity.Role, error) {
@@ -292,8 +292,8 @@ func (a *Authority) redeem(
 	return role, err
 }
 
-// checkToken verifies the secret, and then checks whether the token is revoked or expired. In this order, a caller with a wrong
-// secret learns nothing about the token's state.
+// checkToken verifies the secret, and then checks whether the token is revoked or expired. The secret comes first, so that a
+// caller with a wrong secret learns nothing about the token's state.
 func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	sum := sha256.Sum256([]byte(secret))
 	switch {

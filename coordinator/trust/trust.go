@@ -76,8 +76,8 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 }
 
-// Open loads the cluster's CA from the store and creates it if necessary. Concurrent callers get the same CA. The parameter now
-// is the clock, and defaults to time.Now if it is nil.
+// Open loads the cluster's CA from the store, and creates the CA if there is none. Concurrent callers get the same CA. A nil
+// clock defaults to time.Now.
 func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
 	if now == nil {
 		now = time.Now
@@ -129,7 +129,7 @@ func (a *Authority) create(ctx context.Context) error {
 		Then: []store.Write{{Key: caKey, Value: &spec.Blob{Data: data}}},
 	})
 	if errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown) {
-		return nil // Open reads whichever CA was stored
+		return nil // another caller may have stored a CA first; Open reads the stored CA next
 	}
 	return err
 }
@@ -231,7 +231,7 @@ func userTemplate() *x509.Certificate {
 	return &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
-// sign issues a certificate for p. It expires no later than the CA.
+// sign issues a certificate for p. The certificate expires no later than the CA.
 func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, life time.Duration) ([]byte, error) {
 	t.SerialNumber = serial()
 	t.Subject = pkix.Name{CommonName: p.Name}

@@ -31,8 +31,8 @@ import (
 // startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
-// etcd is normally ready after 0.1 s. If it is still not ready after fillPause, fillLog checks for a gap in the Raft log. It
-// fills the gap in batches of fillBatch entries.
+// etcd is normally ready after 0.1 s. If it is still not ready after fillPause, its Raft log may have a gap. The function fillLog
+// then fills the gap in batches of fillBatch entries.
 const (
 	fillPause = 500 * time.Millisecond
 	fillBatch = 1000
@@ -97,7 +97,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			return nil, err
 		}
 		if err != nil {
-			cfg.Log.Warn("cannot preload the store's database file", "err", err) // etcd reports any real problem itself
+			cfg.Log.Warn("cannot preload the store's database file", "err", err) // preloading is optional
 		}
 	}
 	defer func() {
@@ -136,7 +136,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
-	// If the store is full, users delete objects and then restart the coordinator. Reclaim the freed space now.
+	// To recover from a full store, users delete objects and restart the coordinator. This may be such a restart, so reclaim the
+	// freed space.
 	if errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
 			cfg.Log.Warn("store is full", "err", err)
@@ -145,9 +146,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	return s, nil
 }
 
-// fillLog repairs a Raft log that ends before the last entry that was applied to the database. This happens if a disk loses
-// writes that it has confirmed. etcd then assumes that new entries in the gap were already applied, and never answers their
-// requests. Start-up would take minutes. To avoid this, fillLog fills the gap with entries that change nothing.
+// fillLog repairs a Raft log that is behind the database. This happens if a disk loses confirmed writes. New log entries then get
+// indexes that the database has already applied. etcd skips such entries and never answers their requests, so start-up would take
+// minutes. To avoid this, fillLog appends no-op entries until the log has caught up.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
 	for warned := false; wake.Sleep(ctx, fillPause); {
 		end := s.CommittedIndex()

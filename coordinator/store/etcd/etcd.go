@@ -61,7 +61,7 @@ type Store struct {
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
-	inOrder  atomic.Bool // true if all servers are known to have the fix progressInOrder
+	inOrder  atomic.Bool // true if all servers are known to send progress notifications in order
 
 	mu      sync.Mutex // keeps watches from starting during Close
 	watches sync.WaitGroup
@@ -128,7 +128,7 @@ func parse(p string) (store.Key, bool) {
 	return store.Key{}, false
 }
 
-// mapError converts an etcd error to a store error. The parameter write must be true if the request may have modified data.
+// mapError converts an etcd error to a store error. Pass write=true if the request may have modified data.
 func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	switch {
 	case s.closed.Err() != nil:
@@ -175,8 +175,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns a replacement for a record that cannot be decoded. It returns nil if the coordinator needs the real record.
-// That is the case if the record affects where pods run, or if users cannot replace it.
+// placeholder returns a substitute for a record that cannot be decoded. It returns nil if a substitute would be unsafe: either
+// the record affects where pods run, or users cannot write the record again.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -249,7 +249,7 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-// decodeAll decodes each element of kvs into the same position of the slice out. If a key has an unknown format, its Record stays zero.
+// decodeAll decodes each kvs[i] into out[i]. If a key has an unknown format, its Record stays zero.
 func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error) {
 	for i, kv := range kvs {
 		if k, ok := parse(string(kv.Key)); ok && err == nil {
@@ -438,7 +438,7 @@ func (s *Store) Progress(ctx context.Context) error {
 		for _, endpoint := range s.client.Endpoints() {
 			version, err := s.version(bctx, endpoint)
 			switch {
-			case err != nil: // an unreachable server does not serve watches either
+			case err != nil: // skip it: an unreachable server cannot send notifications either
 				all = false
 			case !progressInOrder.in(version):
 				if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: markKey, Value: &spec.Blob{}}}}); err != nil {
@@ -551,8 +551,8 @@ func (s *Store) Reclaim(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
 	}
-	// A physical compaction frees the space before it returns. Defragment through the backend, because etcd 3.7 does not support
-	// that call on an in-process client.
+	// With WithCompactPhysical, Compact waits until the old revisions are removed. The defragmentation uses the backend directly,
+	// because the in-process client of etcd 3.7 cannot defragment.
 	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
 		!errors.Is(err, rpctypes.ErrCompacted) {
 		return fmt.Errorf("reclaim space: compact: %w", s.mapError(ctx, err, false))

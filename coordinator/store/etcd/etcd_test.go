@@ -425,7 +425,7 @@ func TestEncodedSizesAreBoundedBeforeAnythingIsWritten(t *testing.T) {
 	}
 	var round []store.Txn
 	for i := range store.MaxRoundBytes / (64 << 10) {
-		round = append(round, record(i, 64<<10)) // the other fields of the binding add a few bytes
+		round = append(round, record(i, 64<<10)) // the encoding overhead pushes the total over the limit
 	}
 	if _, _, err := s.CommitEach(t.Context(), round); !errors.Is(err, store.ErrTooLarge) {
 		t.Errorf("a round over the limit: %v, want ErrTooLarge", err)

@@ -24,12 +24,12 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// preload contains records that were read directly from etcd's database file. They are decoded on all CPUs while etcd starts,
-// which itself uses only one CPU. For a large store, this is faster than listing the records through etcd afterwards.
+// preload contains records that were read directly from etcd's database file. etcd uses only one CPU while it starts, so the
+// records are decoded in parallel during that time. For a large store, this is faster than listing the records through etcd
+// afterwards.
 type preload struct {
 	codec Codec
-	// revision is the latest revision in the file. The field applied is the index of the last Raft entry that etcd has applied to
-	// the file.
+	// revision is the latest revision in the file. The index of the last Raft entry applied to the file is in preload.applied.
 	revision int64
 	applied  uint64
 	seed     maphash.Seed
@@ -90,7 +90,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // compaction may have removed the newest revisions
+				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // the latest revision may have no entry left after a compaction
 			}
 		}
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
@@ -245,14 +245,14 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 		return nil, 0, err
 	}
 	kv := s.server.Server.KV()
-	revision := kv.Rev() // read first, so that tx includes this revision
+	revision := kv.Rev() // read the revision before opening tx, so that tx includes it
 	tx := s.server.Server.Backend().ConcurrentReadTx()
 	tx.RLock()
 	defer tx.RUnlock()
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
 	if max(begun, done) > f.revision {
-		return nil, 0, errPreloadUnusable // compaction may have removed tombstones newer than the preload
+		return nil, 0, errPreloadUnusable // a compaction may have hidden deletions made after the preload
 	}
 	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)
 	for n := range revisions {

@@ -208,7 +208,7 @@ func (s *Server) certificates() {
 	s.CA = s.Cert
 }
 
-// Until calls the function ok repeatedly until it returns true. It fails the test after 20 s.
+// Until polls the callback until it returns true. It fails the test after 20 s.
 func Until(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(50 * time.Millisecond) {
