@@ -61,7 +61,7 @@ type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
 	// CorrectAfter is the time until GetStatus reported all verdicts correctly, or nil if that never happened. LastVerdict is the
-	// time until a client that watches the probes had received all verdicts.
+	// time until the probe watch delivered the last verdict.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
 	LastVerdict  float64  `json:"last_verdict_after_ms"`
 	// These fields count the problems during the recovery:

@@ -82,8 +82,8 @@ type IngestResult struct {
 	Busy *float64 `json:"busy_cores"`
 	RSS  *int64   `json:"rss_bytes"`
 	Anon *int64   `json:"anon_bytes"`
-	// ChangeToWatcher is the time that a changed verdict takes to get from the agent to a watching client. It is nil if no
-	// verdict changed during one of the runs.
+	// ChangeToWatcher is the latency of a verdict change, from the agent to a watching client. It is nil if any run had no
+	// verdict changes.
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
 	// External is nil if the test started the coordinator. If it is set, Machine describes only the agents' machine.
 	External *ExternalCoordinator `json:"given_coordinator"`
@@ -147,7 +147,8 @@ type IngestRun struct {
 	Duration         float64  `json:"duration_seconds"`
 }
 
-// IngestTest measures a coordinator's cost of processing probe results from simulated agents. It can be run only once.
+// IngestTest sends probe results from simulated agents to a coordinator, and measures the cost of processing them. It can be run
+// only once.
 type IngestTest struct {
 	cfg                        IngestConfig
 	coordinatorCPUs, otherCPUs []int
@@ -195,9 +196,9 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 	return t, nil
 }
 
-// Run runs the test, and passes each step and sample to the callback progress. If ctx is canceled, Run returns the completed
-// measurements, or ErrNoData if no measurement was completed. After a failure, it returns the completed measurements together
-// with the error. All child processes have exited when Run returns.
+// Run runs the test, and reports each step and sample to the callback. If ctx is canceled, Run returns the completed
+// measurements, or ErrNoData if there are none. After a failure, it returns the completed measurements together with the error.
+// All child processes have exited when Run returns.
 func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*IngestResult, error) {
 	o, err := t.run(ctx, fleetJob{}, progress)
 	if len(o.runs) == 0 {
@@ -218,8 +219,8 @@ type outcome struct {
 	interrupted bool
 }
 
-// run starts the child processes and collects their measurements. The caller sets only j.Churn and j.Restart, and run fills in
-// the other fields. After an error, it still returns the measurements collected so far.
+// run starts the child processes and collects their measurements. In j, the caller needs to set only Churn and Restart. After an
+// error, the measurements collected so far are still returned.
 func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestProgress)) (o *outcome, err error) {
 	cfg := &t.cfg
 	o = &outcome{machine: thisMachine()}
@@ -348,14 +349,14 @@ func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	return c, nil
 }
 
-// restart kills the coordinator, starts the observers, and starts a new coordinator with the same data and address. It replaces
-// *c with the new process and sends its PID to the agents.
+// restart kills the coordinator, starts the observers, and starts a new coordinator with the same data and address. The new
+// process is stored in *c, and its PID is sent to the agents.
 func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers, err error) {
 	target, err := loadContext(client)
 	if err != nil {
 		return nil, err
 	}
-	if len(t.otherCPUs) == 0 { // the agents share the coordinator's CPUs, so keep them from slowing down its recovery
+	if len(t.otherCPUs) == 0 { // on shared CPUs, the agents would slow down the coordinator's recovery
 		if err := agents.lowerPriority(); err != nil {
 			return nil, err
 		}
@@ -409,8 +410,8 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown returns a pointer to figure. The first argument is the measurement from which figure was computed. If that measurement
-// is negative, it is unknown, and ifKnown returns nil.
+// ifKnown returns a pointer to its second argument, or nil if the first argument is negative. A negative value marks an unknown
+// measurement.
 func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil

@@ -73,8 +73,10 @@ type Config struct {
 	Seed uint64
 	// Profile is an optional output file for a CPU profile of the last run.
 	Profile string
-	// EngineArgv and TargetArgv are commands that call RunEngine and RunTargets. The test appends flags to TargetArgv. Supervisor
-	// is the supervisor's command; see process.Config.
+	// These are the command lines of child processes:
+	//   - EngineArgv must call RunEngine.
+	//   - TargetArgv must call RunTargets. The test appends flags to it.
+	//   - Supervisor starts a pod's supervisor; see process.Config.
 	EngineArgv, TargetArgv, Supervisor []string
 	// TempDir is the parent of the data directory for exec probes. The default is os.TempDir.
 	TempDir string
@@ -188,9 +190,9 @@ func New(cfg Config) (*Test, error) {
 // percentOf returns the given percentage of n, rounded up.
 func percentOf(n, percent int) int { return (n*percent + 99) / 100 }
 
-// Run runs the test and calls the callback progress once per second. If ctx is canceled, Run returns the measurements so far, or
-// ErrNoData if nothing was measured. After a failure, it returns the completed measurements together with the error. All child
-// processes have exited when Run returns.
+// Run runs the test and reports progress to the callback once per second. If ctx is canceled, Run returns the measurements so
+// far, or ErrNoData if nothing was measured. After a failure, it returns the completed measurements together with the error. All
+// child processes have exited when Run returns.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
 	cfg := &t.cfg
 	j := engineJob{

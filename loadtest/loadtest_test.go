@@ -103,8 +103,8 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 	return t.Run(ctx, progress)
 }
 
-// retry calls the given function up to three times, until the function returns an empty string, which means success. A busy
-// machine can spoil one measurement, but a real bug causes a failure every time.
+// retry runs a measurement up to three times, until it succeeds. The callback returns an empty string on success. A busy machine
+// can spoil one measurement, but a real bug causes a failure every time.
 func retry(t *testing.T, run func() (wrong string)) {
 	t.Helper()
 	for n := 1; ; n++ {
@@ -337,8 +337,7 @@ func alive(pid int) bool {
 	return !strings.HasPrefix(rest, "Z")
 }
 
-// children returns the PIDs of the parent's child processes. It includes only children that were started with arg as their first
-// argument.
+// children returns the PIDs of a process's children whose first command-line argument equals arg.
 func children(t *testing.T, parent int, arg string) (pids []int) {
 	t.Helper()
 	forEachProcess(t, func(pid int, argv []string) {

@@ -16,19 +16,19 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// This file has the last two steps of the churn phase: a Deployment rollout and the loss of nodes. Both are skipped for an
-// external coordinator, which also manages real nodes and pods.
+// This file implements the last two steps of the churn phase: a Deployment rollout and the loss of nodes. Both steps are skipped
+// if the coordinator is external, because its cluster contains real nodes and pods.
 
 const (
 	// A tenth of the pods, up to maxDeployed, belong to the Deployment. The test simulates the loss of 1% of the agents. Each
 	// agent has at least 10% spare capacity, so that it can take over pods from the lost agents.
 	deployedDivisor, maxDeployed, lostDivisor, spareDivisor = 10, 5000, 100, 10
-	// deployment is the name of the Deployment and the key of its selector label.
+	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's selector.
 	deployment = "rolled"
 	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort is an address that refuses connections. If the test will simulate the loss of a node, the node reports this
-	// address for its guard.
+	// closedPort is an address that refuses connections. It is the guard address of the nodes that loseNodes disconnects, so
+	// their guards appear dead.
 	closedPort = "127.0.0.1:1"
 )
 
@@ -150,8 +150,8 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, er
 	return pods, took, err
 }
 
-// waitFor calls the callback repeatedly until it returns an empty string. A non-empty string describes what is still missing, and
-// is shown as a progress message.
+// waitFor polls the callback until the result is an empty string. Any other result describes what is still missing, and is shown
+// as a progress message.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
 	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
 	for end := reported.Add(limit); ; {

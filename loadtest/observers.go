@@ -24,16 +24,15 @@ type observers struct {
 
 	mu      sync.Mutex
 	tracker *recoveryTracker
-	// result contains the measurements that are not stored in tracker.
-	result observations
+	result  observations
 }
 
 // observations are the measurements of the observers. All times are measured from the moment at which the coordinator was killed.
 type observations struct {
 	// ServingAfter is the time until the new coordinator was serving.
 	ServingAfter time.Duration
-	// Polled is measured by polling the status. The other fields in this group are measured by watching the probes; see
-	// RestartResult. Wrong counts the verdicts that are incorrect or missing at the end.
+	// Polled comes from GetStatus calls. The next fields come from the probe watch, and most are described in RestartResult.
+	// Wrong is the number of verdicts that are incorrect or missing when the test ends.
 	Polled                              pollResult
 	LastVerdict                         time.Duration
 	LateVerdicts, Flips, Missing, Wrong int
@@ -46,7 +45,7 @@ type observations struct {
 
 const maxCauses = 20
 
-// startObservers starts the observers. They expect the given number of probes, and expect every probe to have the verdict "success".
+// startObservers starts the observers. They expect the given number of probes, all with the verdict "success".
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
@@ -155,8 +154,8 @@ type pollResult struct {
 	Wrong int
 }
 
-// observe records one GetStatus response. The map probes contains the number of probes for each verdict. The last argument is the
-// time since the coordinator was killed.
+// observe records one GetStatus response. The map contains the number of probes with each verdict. The duration is the time since
+// the coordinator was killed.
 func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
 	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
 	if a.CorrectAfter > 0 {
@@ -167,17 +166,18 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 	a.Wrong = max(a.Wrong, failure)
 }
 
-// recoveryTracker records how the verdicts from a probe watch become correct again after the coordinator was killed. The correct
-// verdict is always "success".
+// recoveryTracker measures how quickly a probe watch delivers correct verdicts after the coordinator is killed. In this test, the
+// correct verdict is always "success".
 type recoveryTracker struct {
-	// period is how long a verdict may stay unknown after the kill. expected is the number of probes.
+	// period is the probe period. A verdict is late if it takes longer than this to become correct.
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
-	// The field last is the time at which the slowest verdict first became correct. The field late counts the verdicts that
-	// needed more than one period to become correct. The field flips counts "failure" verdicts and changes from "success" to
-	// "unknown".
+	// The results are:
+	//   - last: the longest time that a verdict needed to become correct.
+	//   - late: the number of verdicts that needed more than one period.
+	//   - flips: the number of "failure" verdicts, plus the number of changes from "success" to "unknown".
 	last        time.Duration
 	late, flips int
 }

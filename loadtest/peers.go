@@ -56,7 +56,7 @@ func (l Load) check() error {
 	return nil
 }
 
-// String returns the format that ParseLoad accepts.
+// String formats the load in the syntax that ParseLoad accepts.
 func (l Load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
 
 // wantRate returns the number of attempts per second that the load demands.
@@ -77,7 +77,8 @@ type PeersConfig struct {
 	// one measurement, from 1 s to MaxPeriod.
 	Rounds   int
 	Duration time.Duration
-	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may be a name in PATH, and is skipped if it is not found.
+	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may also be a name to look up in PATH. If blackbox_exporter
+	// is not found, the comparison runs without it.
 	Muster, Kubelet, Blackbox string
 	// ScrapeArgv is a command that calls RunScraper.
 	ScrapeArgv []string
@@ -144,7 +145,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// The method busy returns the prober's CPU usage in percent. The method others returns how much of the same CPU other programs used.
+// These methods return the percentage of the prober's CPU that was used by the prober and by other programs.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
@@ -216,7 +217,7 @@ func (p *Peers) EstimatedDuration() time.Duration {
 	return all * time.Duration(p.cfg.Rounds)
 }
 
-// Run runs the comparison and calls the callback progress after each measurement. All child processes have exited when Run returns.
+// Run runs the comparison and reports each measurement to the callback. All child processes have exited when Run returns.
 func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersResult, error) {
 	for _, l := range p.cfg.Loads {
 		f, err := p.measureLoad(ctx, l, progress)
@@ -318,7 +319,8 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 type proberSnapshot struct {
 	at          time.Time
 	connections int64
-	// cpu is the prober's CPU time. cpuBusy is the total busy time of its CPU, with a resolution of 10 ms.
+	// cpu is the CPU time of the prober process. cpuBusy is the time that all processes together used on the prober's CPU, with a
+	// resolution of 10 ms.
 	cpu, cpuBusy time.Duration
 	memory       procMemory
 }
@@ -338,8 +340,8 @@ func (p *Peers) snapshot(target *child, pid int) (l proberSnapshot, err error) {
 	return l, err
 }
 
-// warmUp returns the time that a prober needs to reach a steady rate. muster and the kubelet spread their probes over the first
-// period. The exporter's scraper is steady from the start.
+// warmUp returns how long a prober takes to reach a steady rate. muster and the kubelet need a full period, because they start
+// their probes gradually. blackbox_exporter receives requests at the full rate from the start.
 func warmUp(name string, l Load) time.Duration {
 	if name == Blackbox {
 		return 2 * time.Second

@@ -17,8 +17,8 @@ type contender struct {
 
 // runningProber is a contender that has been started.
 type runningProber struct {
-	// pid identifies the process that is measured. This is normally the child process. For blackbox_exporter, the child is the
-	// scraper, and pid identifies the exporter.
+	// The measured process is identified by pid, and is normally the child itself. blackbox_exporter is an exception: the child
+	// is then the scraper that started the exporter.
 	child *child
 	pid   int
 	// count stores the prober's own counters in f. It returns the number of connections that the target had accepted at about the
@@ -36,7 +36,7 @@ type peerJob struct {
 	Port int
 }
 
-// windowMargin makes the engine's own measurement start earlier and end later, so that it covers the whole time that Peers measures.
+// windowMargin is added to both ends of the engine's measurement window. That window then fully covers the window that Peers measures.
 const windowMargin = 500 * time.Millisecond
 
 func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
@@ -100,8 +100,8 @@ func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, er
 	return p, response, nil
 }
 
-// queryPeer adds a peer's attempt counts to f and returns the target's connection count. It queries the target first, because the
-// peer may respond slowly and keeps probing during that time.
+// queryPeer adds a peer's attempt counts to f and returns the target's connection count. The two counts should be from the same
+// moment. The target is queried first, because the peer can be slow to respond and does not stop probing.
 func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	seen, err := connections(target)
 	if err != nil {

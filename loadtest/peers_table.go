@@ -62,7 +62,7 @@ func formatRatio(v float64) string {
 	return fmt.Sprintf("%.1f×", v)
 }
 
-// Markdown formats the comparison as a table. The caption describes the setup and names the given command.
+// Markdown formats the comparison as a table with a caption. The caption describes the test setup and shows the given command line.
 func (r *PeersResult) Markdown(command string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n",

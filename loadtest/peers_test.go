@@ -22,7 +22,7 @@ func window(attempts int64, cpu time.Duration, anonMiB int64) PeerFigures {
 }
 
 func TestRatiosAreComputedPerRound(t *testing.T) {
-	// The machine is twice as slow in the second round. That must not affect the round's ratio of 3.
+	// In the second round, both probers are twice as slow. The ratio between them must still be 3.
 	muster := []PeerFigures{
 		window(1000, 100*time.Millisecond, 10), window(1000, 200*time.Millisecond, 10), window(1000, 100*time.Millisecond, 10),
 	}
@@ -149,7 +149,7 @@ func TestRejectsInvalidPeersConfig(t *testing.T) {
 		"loads": func(c *PeersConfig) { c.Loads = nil }, "load ": func(c *PeersConfig) { c.Loads = []Load{{}} },
 		"rounds": func(c *PeersConfig) { c.Rounds = 0 }, "duration": func(c *PeersConfig) { c.Duration = time.Millisecond },
 		"nowhere":           func(c *PeersConfig) { c.Kubelet = "/nowhere" },
-		"k8s.io/kubernetes": func(*PeersConfig) {}, // the test binary does not link that module
+		"k8s.io/kubernetes": func(*PeersConfig) {}, // fails because the test binary does not contain this module
 	} {
 		c := good
 		change(&c)

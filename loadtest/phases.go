@@ -19,23 +19,26 @@ const (
 	// To measure watch latency, the test switches the verdicts of up to maxChanging probes between success and failure. It
 	// changes one verdict per changeInterval.
 	maxChanging, changeInterval = 100, 100 * time.Millisecond
-	// churnPerMille is the rate of churn. Each second, the test replaces this many of every 1,000 pods, and cuts the same share
-	// of connections.
+	// churnPerMille is the rate of churn, in thousandths. Each second, the test replaces this fraction of the pods and cuts this
+	// fraction of the agents' connections.
 	churnPerMille = 1
 	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
-	// settleTimeout limits the wait for a steady state. The state is steady once nothing has been written to the store for the
-	// duration settleQuiet.
+	// The cluster is in a steady state when the last write to the store is older than settleQuiet. settleTimeout limits the wait
+	// for that state.
 	settleTimeout, settleQuiet = time.Minute, 3 * time.Second
-	// backgroundWindow is how long the test counts the probe results that real agents send to an external coordinator.
+	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
 )
 
 // churnStats contains the raw measurements of the churn phase.
 type churnStats struct {
 	Run ingestRun
-	// Offered is the number of pods that the test tried to replace, and Replaced is the number that it did replace. Cuts is the
-	// number of agent connections that it closed. Settled is the time from the end of churn until all pods were assigned.
+	// The fields are:
+	//   - Offered: the number of pods that the test tried to replace.
+	//   - Replaced: the number of pods that were replaced.
+	//   - Cuts: the number of agent connections that the test closed.
+	//   - Settled: the time from the end of churn until all pods were assigned.
 	Offered, Replaced, Cuts int
 	Settled                 time.Duration
 	// These fields describe the rollout and the node loss; see ChurnResult. They are 0 for an external coordinator.
@@ -49,7 +52,7 @@ type restartStats struct {
 	LateAcks int
 }
 
-// pickChanging selects the probes whose verdicts are toggled. It skips agents that will be lost or have only one probe.
+// pickChanging selects the probes for toggleVerdicts. It skips agents with only one probe, and agents that loseNodes will disconnect.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
@@ -60,9 +63,9 @@ func (f *fleet) pickChanging() {
 	}
 }
 
-// toggleVerdicts toggles the selected verdicts one after another, until ctx is canceled or stopChanges is called. It skips a
-// probe if the watcher has not yet received the probe's previous change. A new change would hide the delay of the previous
-// change.
+// toggleVerdicts switches the selected probes between success and failure, one after another. It runs until ctx is canceled or
+// stopChanges is called. A probe is skipped while its previous change is on the way to the watcher, so that the latency of that
+// change can still be measured.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && sleep(ctx, changeInterval); n++ {
@@ -186,20 +189,19 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// generateChurn replaces pods and cuts connections once per second, and records the counts in the churnStats. It stops when the
-// second context is canceled. Requests use the first context, ctx, so that the last batch can finish and every deleted pod is
-// replaced.
+// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It runs until the context "during"
+// is canceled. API requests use ctx instead, so that stopping does not leave a deleted pod without a replacement.
 func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	if f.job.External != nil { // real agents can't reach a simulated node, so it would become Lost if its connection were cut
+	if f.job.External != nil { // a disconnected simulated node would become Lost, because real witnesses can't reach it
 		cuts = 0
 	}
 	kept := map[string]bool{} // pods whose verdicts are toggled must not be replaced
 	for _, id := range f.changing {
 		kept[id.PodUID] = true
 	}
-	var left, replaced atomic.Int64 // left is the number of pods that can still be replaced; the highest index goes first
+	var left, replaced atomic.Int64 // "left" counts down through the indexes of the original pods
 	left.Store(int64(all - f.rolloutPods()))
 	for next := time.Now().Add(time.Second); sleep(during, time.Until(next)); next = next.Add(time.Second) {
 		var g errgroup.Group
@@ -233,8 +235,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	return nil
 }
 
-// replace deletes one pod and creates another. The arguments old and fresh are the indexes of these pods. If the map kept
-// contains the old pod's UID, replace changes nothing and returns false.
+// replace deletes the pod with the index "old" and creates a pod with the index "fresh". The map lists the UIDs of pods that must
+// be kept. For such a pod, replace changes nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -275,14 +277,14 @@ func (f *fleet) restart(ctx context.Context) error {
 		return fmt.Errorf("read the new coordinator's PID: %w", err)
 	}
 	f.job.CoordinatorPID = next.CoordinatorPID
-	// To catch delayed failures, wait for the lease TTL or for two probe periods, whichever is longer. Keep waiting after that if
-	// agents or verdicts are still missing.
+	// Failures can appear late, so wait for at least the lease TTL and at least two probe periods. Wait longer if some agents
+	// have not reconnected or some verdicts are still missing.
 	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
 	maxWait := minWait + settleTimeout
 	first := make([]time.Time, len(f.agents))
 	for seen := false; ; {
 		select {
-		case <-f.updates: // any update after the first means that the verdicts have recovered
+		case <-f.updates: // the parent process reports that the verdicts have recovered
 			seen = true
 		default:
 		}
@@ -304,8 +306,8 @@ func (f *fleet) restart(ctx context.Context) error {
 	return nil
 }
 
-// ackStats evaluates the times at which the agents got their first acknowledgement after the coordinator was killed. It returns
-// the longest delay, and the number of agents that got no acknowledgement within the time limit.
+// ackStats summarizes how long the agents waited for a lease acknowledgement after the coordinator was killed. It returns the
+// longest wait, and the number of agents that got no acknowledgement within the limit.
 func ackStats(first []time.Time, killed time.Time, limit time.Duration) (last time.Duration, late int) {
 	for _, at := range first {
 		if at.IsZero() || at.Sub(killed) > limit {

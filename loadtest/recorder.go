@@ -35,9 +35,10 @@ type totals struct {
 	lag, latency *hdrhistogram.Histogram
 }
 
-// recorder collects statistics about the engine's attempts. An attempt is counted if it ends in the measurement window. Its lag
-// (start delay) is counted if the attempt was due in the window. A missed attempt is counted one period after it was due.
-// Therefore, even a window that is shorter than the period can contain missed attempts.
+// recorder collects statistics about the engine's attempts during a measurement window. It counts:
+//   - an attempt, if the attempt ends in the window;
+//   - an attempt's lag (start delay), if the attempt was due in the window;
+//   - a missed attempt, if its deadline is in the window. The deadline is one period after the due time.
 type recorder struct {
 	// period is the probe period in ns. It is 0 if the engine probes as fast as possible.
 	period  int64
@@ -48,10 +49,10 @@ type recorder struct {
 	// These fields are the start and end times of the measurement window. Each field is 0 until that time is reached.
 	from, to int64
 	window   totals
-	// finished is true once the result method has run. Later attempts don't change the window's totals.
+	// finished is true after the call to recorder.result. Later attempts don't change the window's totals.
 	finished bool
-	// recent contains the totals since the last sample. Its histograms are scanned every second, inside the process that is being
-	// measured. To keep that cheap, they have one digit less precision, which makes them ten times smaller.
+	// recent contains the totals since the last sample. Reading its histograms every second adds to the measured CPU time. To
+	// reduce that cost, they have two significant digits instead of three, which makes them ten times smaller.
 	recent totals
 	// all is the total number of attempts, including attempts outside the measurement window.
 	all int64
@@ -137,15 +138,15 @@ func (r *recorder) begin(at time.Time) {
 	r.from = r.nanos(at)
 }
 
-// end closes the measurement window. If an attempt is still running, its lag can still be recorded when it finishes.
+// end closes the measurement window. Attempts that are in progress can still add their lag to the totals when they finish.
 func (r *recorder) end(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.to = r.nanos(at)
 }
 
-// result finalizes and returns the totals of the measurement window. If a probe never ran, its first attempt is assumed to have
-// been due at the given time.
+// result finalizes and returns the totals of the measurement window. The argument is used as the first due time of any probe that
+// never ran.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,9 +207,9 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
-// correctOmission corrects the latencies of a closed loop for "coordinated omission": a slow attempt keeps further attempts from
-// starting, so too few slow attempts are recorded. For each attempt that took longer than the interval (in µs), it adds the
-// attempts that would have started during that time at a constant rate.
+// correctOmission returns a copy of h that is corrected for "coordinated omission". When the engine probes as fast as possible, a
+// slow attempt blocks later attempts, so h contains too few high latencies. The correction adds the blocked attempts. It assumes
+// that one attempt should have started per interval (in µs).
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := newHistogram()
 	for _, bar := range h.Distribution() {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file has synthetic results, so that the tests of the reports are deterministic.
+// This file contains fixed, fake results, which make the report tests deterministic.
 
 func aMachine() Machine {
 	return Machine{

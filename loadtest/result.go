@@ -19,8 +19,10 @@ type Result struct {
 
 	// ProbesPerSecond is the rate of attempts that finished in the measurement window.
 	ProbesPerSecond float64 `json:"probes_per_second"`
-	// CPU is the engine's user and system time per attempt, in µs. The other two fields are set only for exec probes. CPUPods is
-	// the additional time that supervisors and containers used. CPUCommands is the part of CPUPods that the probe commands used.
+	// These are CPU times per attempt, in µs:
+	//   - CPU: the engine's user and system time.
+	//   - CPUPods: the time of the supervisors and containers. It is set only for exec probes.
+	//   - CPUCommands: the part of CPUPods that the probe commands used. It is set only for exec probes.
 	CPU         float64  `json:"cpu_us_per_probe"`
 	CPUPods     *float64 `json:"pods_cpu_us_per_probe"`
 	CPUCommands *float64 `json:"commands_cpu_us_per_probe"`
@@ -28,11 +30,11 @@ type Result struct {
 	RSS       int64 `json:"rss_bytes"`
 	Anon      int64 `json:"anon_bytes"`
 	AnonEmpty int64 `json:"anon_empty_bytes"`
-	// Lag is how late attempts started, compared with their due times. It includes attempts that never started. A probe is due
-	// once per period, counted from its first attempt. The values are nil if ClosedLoop is true.
+	// Lag is the delay between an attempt's due time and its start. Attempts that never started are included. A probe is due once
+	// per period, counted from its first attempt. The values are nil if ClosedLoop is true.
 	Lag latencies `json:"lag_ms"`
-	// Latency is how long attempts took. If ClosedLoop is true, it is corrected for the attempts that a slow attempt kept from
-	// starting ("coordinated omission").
+	// Latency is how long attempts took. If ClosedLoop is true, a slow attempt blocks later attempts. Latency then includes
+	// estimates for the blocked attempts, to correct for "coordinated omission".
 	Latency latencies `json:"latency_ms"`
 	// Missed counts the attempts that did not start within one period after they were due. It is nil if ClosedLoop is true.
 	Missed *int64 `json:"missed"`
@@ -46,7 +48,7 @@ type Result struct {
 	// fullest slot, divided by the mean number per slot. It is nil if ClosedLoop is true.
 	SlotMaxOverMean *float64 `json:"slot_max_over_mean"`
 	Targets         int      `json:"targets"`
-	// Period is the configured period, or 0 for a closed loop. EnginePeriod is the period that the probes actually had.
+	// Period is the configured probe period, or 0 if ClosedLoop is true. EnginePeriod is the period that the engine really used.
 	Period       float64 `json:"period_seconds"`
 	EnginePeriod float64 `json:"engine_period_seconds"`
 	// Duration is the median length of a run.
@@ -69,7 +71,7 @@ type Result struct {
 	Runs   []RunFigures      `json:"runs"`
 	Spread map[string]Spread `json:"spread"`
 
-	// Series and Curves have each run's samples and distributions, for the HTML report.
+	// Series and Curves contain the samples and distributions of each run. They are plotted in the HTML report.
 	Series [][]Sample `json:"-"`
 	Curves [][]Point  `json:"-"`
 }
@@ -135,8 +137,7 @@ func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted 
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
 	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
-		// A low rate means that the engine is overloaded only if attempts were also late or missed. Otherwise the rate is low
-		// because few probes were due.
+		// The rate can also be low because few probes were due. Report saturation only if attempts were late or missed.
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
 	}))
 	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), interrupted

@@ -14,7 +14,7 @@ type schedule struct {
 	due int64
 }
 
-// dueResolution is the granularity of due times in ns. The engine starts attempts at multiples of it.
+// dueResolution is the step of the engine's schedule, in ns. Every due time is a multiple of this step.
 const dueResolution = int64(prober.FineSlot)
 
 // dueAttempt contains the time at which an attempt was due, and how late it started. An attempt counts as missed if it did not
@@ -24,15 +24,15 @@ type dueAttempt struct {
 	missed   bool
 }
 
-// began records an attempt's start time and the lag that the engine reported. It calls the callback emit for every attempt that
-// was due up to that start time.
+// began records that an attempt has started. The lag is the start delay that the engine reported. The callback receives any
+// attempts that were missed, followed by this attempt.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
 	if s.due == 0 || early > 0 { // the engine runs attempts in time slots, so an attempt can be up to one slot early
-		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round, because the engine's clock differs slightly
+		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round to hide small clock differences
 	}
 	for ; at-s.due >= period; s.due += period {
 		emit(dueAttempt{s.due, at - s.due, true})
@@ -41,7 +41,7 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	s.due += period
 }
 
-// ended calls the callback emit for every attempt that was due before the end time but has not started.
+// ended closes the schedule at the given time. The callback receives each attempt that was due earlier but never started.
 func (s *schedule) ended(end, period int64, emit func(dueAttempt)) {
 	for ; s.due != 0 && s.due < end; s.due += period {
 		emit(dueAttempt{s.due, end - s.due, end-s.due >= period})

@@ -152,8 +152,8 @@ func (e *exporter) stop() {
 	<-e.ended
 }
 
-// freeAddress returns an unused loopback address and port. The IP is derived from the PID, because on 127.0.0.1 another process
-// could take the port before the exporter does.
+// freeAddress returns an unused loopback address and port for the exporter. It avoids 127.0.0.1, because another process could
+// take the port there before the exporter starts. Instead, it derives an IP address from the PID.
 func freeAddress() (string, error) {
 	pid := os.Getpid()
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.98.%d.%d:0", pid>>8&0xff, pid&0xff))

@@ -32,14 +32,13 @@ type simulatedAgent struct {
 	pods    *simulatedPods
 	lease   *simulatedLease
 
-	// The function stop cancels the session. It is nil until the agent is started. The channel ended is closed when the session
-	// has finished.
+	// stop cancels the session. It is nil until the agent is started.
 	stop  context.CancelFunc
 	ended chan struct{}
 
 	mu   sync.Mutex
 	conn *grpc.ClientConn
-	// capacity is the pod limit that the node reports. It is 0 until the agent is admitted.
+	// capacity is the pod limit that the node reports. It is 0 while the node must not accept pods; see the admit method.
 	capacity int32
 	// If lost is true, the agent does not reconnect.
 	lost bool
@@ -65,9 +64,9 @@ func (a *simulatedAgent) close() {
 	}
 }
 
-// admit raises the node's pod capacity, and opens a new session to report the new capacity. The old session must close
-// gracefully. Otherwise real agents would check the simulated node and fail to reach it. The node would then be declared lost
-// within a second.
+// admit lets the node accept pods. It raises the pod capacity and opens a new session to report it. The old session must close
+// gracefully. Otherwise, real agents would act as witnesses and fail to reach the simulated node, which would become Lost within
+// a second.
 func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
 	a.capacity = a.maxPods
@@ -108,9 +107,10 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// newSimulatedAgent returns an agent for a node that has joined the cluster. If admitted is false, the agent accepts pods only
-// after its admit method is called. The argument run is the value of the node's simulatedLabel. The argument guard is the
-// optional address of the node's guard.
+// newSimulatedAgent returns an agent for a node that has joined the cluster. Some arguments need an explanation:
+//   - run: the value of the node's simulatedLabel.
+//   - admitted: if false, the agent accepts no pods until its admit method is called.
+//   - guard: the address of the node's guard. It may be empty.
 func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
@@ -152,8 +152,9 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 	return a
 }
 
-// feed generates one successful attempt per period for each probe, until ctx is canceled. It leaves out the probe whose ID equals
-// skip. The attempts are evenly spread, and the seed determines their order. The callback count receives the size of each batch.
+// feed generates fake probe attempts until ctx is canceled. Every probe gets one successful attempt per period, except the probe
+// with the given ID. The attempts are spread evenly, in an order that depends on the seed. The callback receives the size of each
+// batch.
 func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
@@ -183,18 +184,19 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 	}
 }
 
-// An agent generates results ten times per probe period, but the interval is kept between these two limits. Shorter intervals
-// would not help, because results are sent only once per second.
+// These constants limit the interval at which a simulated agent generates results. The interval is normally a tenth of the probe
+// period. A shorter interval would not help, because results are sent only once per second.
 const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 
-// simulatedLease assigns session numbers, and records the first acknowledgement after a coordinator restart. It does not fence pods.
+// simulatedLease is a fake lease that never kills pods. It numbers the sessions, and records when the lease is first acknowledged
+// after a coordinator restart.
 type simulatedLease struct {
 	mu sync.Mutex
 	// sessions is the latest session number. It is initialized from the current time, so that it is higher than the numbers that
 	// earlier tests used for this node.
 	sessions int64
-	// mark is the number of the last session that was opened before the coordinator was killed. The field first is the time of
-	// the first acknowledgement in a later session.
+	// mark is the last session number from before the coordinator was killed. Only later sessions can set the field "first",
+	// which is the time of their first acknowledgement.
 	mark  int64
 	first time.Time
 }
@@ -239,10 +241,10 @@ type simulatedPods struct {
 	// ids lists the probes of all pods. version increases with each call of Assign.
 	ids     []spec.ProbeID
 	version int
-	// The field since is the timestamp of all initial verdicts. The callback setState reports a verdict to the coordinator.
+	// All initial verdicts have this timestamp.
 	since    time.Time
 	setState func(spec.ProbeState)
-	// unsent contains the statuses that Next has not returned yet. The channel notify wakes up Next after a change.
+	// unsent contains the statuses that Next has not returned yet.
 	unsent []spec.ReportedStatus
 	notify chan struct{}
 }
@@ -276,7 +278,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 					if probe != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)
-						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since}) // the initial state has no attempt
+						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since})
 					}
 				}
 			}

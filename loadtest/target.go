@@ -65,7 +65,7 @@ func (t Target) body() string { return strings.Repeat("ok\n", t.Body/3+1)[:t.Bod
 type Listening struct {
 	Kind string
 	Port int
-	// connections is the number of accepted connections. It is used to verify the number of attempts that the prober reports.
+	// connections is the number of accepted connections. The test compares it with the prober's own count of attempts.
 	connections *atomic.Int64
 	run         func(ctx context.Context) error
 }
@@ -162,7 +162,7 @@ func selfSignedCert() (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// Serve opens the ports of all targets and calls the callback ready. It then serves requests until ctx is canceled.
+// Serve opens the ports of all targets and passes the listening targets to the callback. It then serves requests until ctx is canceled.
 func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var all []*Listening

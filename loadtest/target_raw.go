@@ -133,7 +133,7 @@ func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
-			return // usually no connection is waiting; after any other error, epoll triggers a retry
+			return // usually EAGAIN; after any other error, epoll reports the listener again
 		}
 		r.connections.Add(1)
 		if r.kind == KindTCP || r.watch(fd) != nil {

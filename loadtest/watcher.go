@@ -29,8 +29,8 @@ type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// The map sent contains the verdict changes that the watch has not delivered yet. The histogram took contains the latencies
-	// of the delivered changes.
+	// This map contains the verdict changes that the watch has not delivered yet. When a change is delivered, its latency is
+	// added to the histogram below.
 	sent map[probeKey]sentChange
 	took *hdrhistogram.Histogram
 	// recent contains the latencies that were recorded since the last sample.
@@ -145,8 +145,8 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times summarizes the latencies that were recorded since the last reset, in ms. If an undelivered change has already waited
-// longer than the median latency, its waiting time is included.
+// times summarizes the latencies since the last reset, in ms. A change that has not been delivered yet also counts, if it is
+// older than the median latency. Its age is then used as its latency.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,6 +169,6 @@ func (w *watcher) times() watcherTimes {
 type watcherTimes struct {
 	P50, P99 float64
 	N        int64
-	// Curve has the latency at selected percentiles, for the report's plot.
+	// Curve contains the latency at selected percentiles. The report plots it.
 	Curve []Point
 }

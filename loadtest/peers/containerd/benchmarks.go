@@ -18,10 +18,10 @@ import (
 const (
 	// repeats is the number of pods or containers in one sample.
 	repeats = 20
-	// largePods is the number of large pods (pods with many containers) in one sample. A single pod is not enough, because muster
-	// runs it in 0.2 s, which is too short to measure well.
+	// largePods is the number of pods with many containers in one sample. With muster, a single pod takes only 0.2 s, which is
+	// too short to measure well.
 	largePods = 4
-	// settle is the time allowed for a runtime's background work, such as garbage collection.
+	// settle is how long a benchmark waits for a runtime to finish background work, such as garbage collection.
 	settle = 500 * time.Millisecond
 	// jobTimeout stops a job that hangs.
 	jobTimeout = 10 * time.Minute
@@ -68,7 +68,7 @@ type bench struct {
 	job
 	driver
 	group cgroup.Group
-	// nginx is the ID of the image that all containers use.
+	// nginx is the ID of the nginx image. All containers in the benchmarks use this image.
 	nginx   string
 	samples []sample
 }
@@ -155,7 +155,7 @@ func (b *bench) measurePull(ctx context.Context) error {
 	return err
 }
 
-// A containerRun starts a container in a pod and returns after it has exited.
+// A containerRun starts a container in a pod and waits until the container has exited.
 type containerRun func(ctx context.Context, pod, name string) error
 
 func (b *bench) runToExit(ctx context.Context, pod, name string) error {
@@ -188,8 +188,8 @@ func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 	return b.removePod(ctx, pod)
 }
 
-// measureContainer measures the cost of a container by subtracting the cost of a small pod from the cost of a large pod. It
-// measures whole pods in order to include the cost of removal, because muster removes containers only together with their pod.
+// measureContainer measures the cost of one container, including its removal. muster removes containers only together with their
+// pod, so the benchmark runs whole pods. It subtracts the cost of a small pod from the cost of a large pod.
 func (b *bench) measureContainer(ctx context.Context) error {
 	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
 	killCPU, killElapsed, killErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
@@ -258,9 +258,9 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	return err
 }
 
-// helperMemory returns the private memory of the runtime's processes, in MiB. The daemon and the containers' commands are not
-// included. helperMemory fails if a process is outside the cgroup, because the CPU time of that process would be missing from the
-// results.
+// helperMemory returns the private memory of the runtime's helper processes, in MiB. The daemon and the commands in the
+// containers are not helpers. It is an error if a process is outside the measured cgroup, because its CPU time would not be
+// counted.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {

@@ -137,7 +137,7 @@ func (c *containerd) start(ctx context.Context, pod, name, image string, argv ..
 			Resources: &cri.LinuxContainerResources{MemoryLimitInBytes: memoryLimit, CpuShares: cgroup.Shares(milliCPU)},
 			SecurityContext: &cri.LinuxContainerSecurityContext{
 				NamespaceOptions: namespaces,
-				// The kubelet asks for these paths in every unprivileged container.
+				// The kubelet protects these paths in every unprivileged container.
 				MaskedPaths:   []string{"/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"},
 				ReadonlyPaths: []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"},
 			},

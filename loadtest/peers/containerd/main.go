@@ -134,8 +134,8 @@ func push(ctx context.Context, archive, ref string) error {
 	return remote.Write(tag, image, remote.WithContext(ctx))
 }
 
-// spawn runs the job in new PID and mount namespaces, so that no process or mount outlives it. /run is private, because containerd's
-// shims always write there. The shell is PID 1 and reaps orphans.
+// spawn runs the job in new PID and mount namespaces, so that the job leaves no processes or mounts behind. The job gets a
+// private /run, because containerd's shims always write there. A shell runs as PID 1 to reap orphaned processes.
 func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -146,7 +146,7 @@ func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 		return nil, err
 	}
 	script := `mount -t proc proc /proc && mount -t tmpfs tmpfs /run && "$@"; exit $?`
-	if j.Runtime == "muster" { // a real agent has a timer slack of 1 ms, see decision 13
+	if j.Runtime == "muster" { // like a real agent, let the kernel delay timers by up to 1 ms (decision 13)
 		script = "echo 1000000 >/proc/self/timerslack_ns && " + script
 	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", self, jobCommand, string(arg))

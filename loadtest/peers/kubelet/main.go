@@ -148,7 +148,7 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 	return func() (map[string]int64, error) { return attempts(registry) }
 }
 
-// running is a stub for the status manager. It reports that every pod may have running containers.
+// running is a stub that the kubelet's status manager needs. It reports that every pod may have running containers.
 type running struct{}
 
 func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }

@@ -18,7 +18,8 @@ import (
 	"k8s.io/kubernetes/pkg/proxy/util"
 )
 
-// endpoints returns the four endpoints of Service i. Increasing the argument shift by 1 replaces one of the endpoints.
+// endpoints returns four endpoints with consecutive addresses for Service i. The second argument is an offset that is added to
+// each address.
 func endpoints(i, shift int) *discovery.EndpointSlice {
 	name := fmt.Sprint("s", i)
 	s := &discovery.EndpointSlice{
