@@ -44,8 +44,8 @@ func (r *run) chooseAddresses() (err error) {
 	return nil
 }
 
-// pinPorts writes the ports that are in use into the configuration. If the coordinator restarts within this process, it therefore
-// keeps its ports, even if port 0 was configured.
+// pinPorts saves the actual listening ports in r.cfg. A restart within this process then reuses these ports, even if port 0 was
+// configured.
 func (r *run) pinPorts() {
 	r.cfg.Listen = withPort(r.cfg.Listen, r.addresses.Listen)
 	r.cfg.HTTPListen = withPort(r.cfg.HTTPListen, r.addresses.HTTP)

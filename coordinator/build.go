@@ -32,7 +32,7 @@ import (
 
 func (r *run) buildLeases() (err error) {
 	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
-	if r.claim != nil { // an embedded etcd needs no claim, because the lock on the data directory excludes other coordinators
+	if r.claim != nil { // only an external etcd must be claimed; an embedded etcd is protected by a directory lock
 		cfg.Certain = r.claim.Valid
 	}
 	r.leases, err = lease.New(cfg, r.store, r.cache, r.log)

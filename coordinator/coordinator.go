@@ -45,7 +45,7 @@ type Heap interface {
 type Config struct {
 	// DataDir contains the embedded etcd, the encryption key for Secrets and the admin's client config. It is required.
 	DataDir string
-	// Listen is the address of the gRPC server, HTTPListen serves metrics and health checks over HTTPS, and GossipListen is for gossip.
+	// These are the listen addresses for gRPC, for HTTPS (metrics and health checks) and for gossip.
 	Listen, HTTPListen, GossipListen string
 	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
 	// address of the default route is used. Without such a route, the machine's only address is used.

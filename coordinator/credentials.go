@@ -34,7 +34,7 @@ func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA
 // rotateCertificate renews the server certificate after two thirds of its lifetime. It also renews the certificate if the clock
 // was set back so far that the certificate is not valid yet.
 func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
-	for wake.Sleep(ctx, time.Minute) { // poll, because a long timer would not notice that the clock was set or the machine was suspended
+	for wake.Sleep(ctx, time.Minute) { // poll, because one long timer would miss clock changes and system suspends
 		now, cert := time.Now(), h.Get()
 		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
 			continue

@@ -153,7 +153,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterClusterServiceServer(s, &clusterService{API: a})
 }
 
-// handlers returns the implementations of the standard methods for a kind. Only kinds with special behaviour need a case in the switch.
+// handlers returns the implementations of a kind's standard methods, such as Get and List. A kind without special behaviour needs
+// no code here.
 func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	switch k {
 	case kind.Pod:
@@ -215,11 +216,11 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 	return rev, nil
 }
 
-// deleteTries is how often a deletion is tried at most if it conflicts with concurrent writes.
+// deleteTries is the maximum number of times to try a deletion that conflicts with other writes.
 const deleteTries = 8
 
-// retryOnConflict calls the function remove, and calls it again if it conflicts with another write. Retrying is safe, because a
-// delete request does not depend on a specific revision.
+// retryOnConflict runs a deletion and retries it after a write conflict. Retrying is safe, because a delete request does not
+// depend on a specific revision.
 func retryOnConflict[T any](remove func() (T, error)) (gone T, err error) {
 	for range deleteTries {
 		if gone, err = remove(); !errors.Is(err, store.ErrConflict) {
@@ -246,9 +247,11 @@ func notFound(kind string, name spec.ObjectName) error {
 	return fmt.Errorf("%s %s: %w", kind, name, store.ErrNotFound)
 }
 
-// checkRevision returns store.ErrConflict if the record was written after the client read it. If the given revision is 0, the
-// check is skipped. A given revision that is higher than the stored revision is valid: an object can consist of several records,
-// and clients see the highest of their revisions.
+// checkRevision returns store.ErrConflict if the record was written after the client read it. The check is skipped if the
+// client's revision is 0.
+//
+// The client's revision may be higher than the record's. An object can consist of several records, and clients see the highest of
+// their revisions.
 func checkRevision(key store.Key, given, stored int64) error {
 	if given != 0 && given < stored {
 		return fmt.Errorf("write %s: %w: the stored revision is %d", key, store.ErrConflict, stored)

@@ -603,7 +603,7 @@ func TestListIsSortedAndPaged(t *testing.T) {
 				break
 			}
 		}
-		if kind == "events" { // events are sorted by time, and in this test higher names have earlier times
+		if kind == "events" { // events are sorted by time, and p24 is the oldest
 			if got[0][len(got[0])-3:] != "p24" || got[24][len(got[24])-3:] != "p00" {
 				t.Errorf("events: %q", got)
 			}

@@ -38,8 +38,8 @@ func deploymentWithStatus(v *store.View, object spec.Object) kind.Message {
 	return wire.DeploymentToProto(&d)
 }
 
-// keepUnappliedFields copies the replica count and the time of the last restart from the stored Deployment, if an applied
-// manifest omits them. Otherwise, applying the same manifest again would undo "muster scale" or restart the pods.
+// keepUnappliedFields preserves a Deployment's replica count and restart annotation if the manifest omits them. Without this,
+// reapplying a manifest would undo "muster scale" or restart the pods.
 func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.Response) {
 	if stored == nil || !req.AllowMissing {
 		return

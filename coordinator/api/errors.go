@@ -41,8 +41,7 @@ var (
 	ErrWatchTooSlow = errors.New("watch too slow")
 	// ErrNodeUnreachable means that there is no session with the pod's node.
 	ErrNodeUnreachable = errors.New("no session with the node")
-	// Agents return these errors if a container is not running, a command can't be started, a pod refuses a connection, or the
-	// node lacks a feature.
+	// These errors are reported by agents.
 	ErrNotRunning    = errors.New("not running")
 	ErrCannotStart   = errors.New("cannot start")
 	ErrCannotConnect = errors.New("cannot connect")

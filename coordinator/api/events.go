@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// eventService lists and watches events. A request filters events by the object that they are about. Lists are sorted by time.
+// eventService lists and watches events. Its filters apply to the event's involved object. Lists are sorted by time.
 type eventService struct{ resource }
 
 func eventMatches(req kind.Request, e *spec.Event) bool {

@@ -51,11 +51,10 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict makes one attempt to evict a pod. The result retry is true if the write failed because a record that the decision depends
-// on has changed.
+// evict tries once to evict a pod. The second result is true if a concurrent write caused a conflict, and the caller should retry.
 //
-// The transaction rewrites the state record of each budget, on the condition that the record is unchanged. Concurrent evictions
-// under the same budget therefore conflict. This ensures that each decision takes all earlier evictions into account.
+// Each eviction updates the state record of its budgets with a compare-and-swap. Concurrent evictions under the same budget
+// therefore conflict. This ensures that each decision takes all earlier evictions into account.
 func (s *podService) evict(
 	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
 ) (done musterv1.Eviction, retry bool, err error) {
@@ -124,7 +123,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
-	case p.RunsOnce() && p.Started(): // such a pod fails when it is evicted, so it does not need another node
+	case p.RunsOnce() && p.Started(): // after the eviction, this pod becomes Failed and needs no other node
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {

@@ -155,7 +155,7 @@ func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 	}
 	_, err = w.evict("web-1")
 	wantStatus(t, "the second pod", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
-	// A finished pod is not moved, because it would run again.
+	// Evicting a finished pod is an error, because the pod would run again on the new node.
 	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 	w.put(store.StopKey(p.Key()), nil)
 	_, err = w.evict("web-0")

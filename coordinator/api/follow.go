@@ -20,8 +20,7 @@ import (
 const (
 	// maxFollowed limits the number of probe results in one message from an agent.
 	maxFollowed = 256
-	// rebindWait is how long to wait for a pod to get a new node after it has lost its binding. If any node fits, scheduling is
-	// faster than this.
+	// rebindWait is how long to wait for an unbound pod to get a new node. This is enough time to schedule the pod if any node fits.
 	rebindWait = 3 * time.Second
 )
 
@@ -119,8 +118,8 @@ func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.P
 	}
 }
 
-// probesEnded compares a pod's current state with its original state. It returns the reason why the original probes have stopped,
-// or "" if they still run. If the pod currently has no node, it returns "" and true.
+// probesEnded explains why the probes of the original pod instance have stopped. It returns "" if they are still running. If the
+// pod currently has no node, it returns "" and true.
 func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
 	p, ok := fleet.LookupPod(v, original.Key())
 	if !ok || p.UID != original.UID {

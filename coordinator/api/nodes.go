@@ -231,10 +231,10 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings cleans up after a node was deleted. It deletes the node's old bindings for pods that belong to a Deployment.
+// deleteOldBindings removes the old bindings of a deleted node, but only for pods that belong to a Deployment.
 //
-// Old bindings of pods without an owner remain until a user releases them. The names of these pods are reused, and the machine
-// may still be running them behind a network partition.
+// A pod without an owner keeps its old binding until a user releases it. Such a pod may still be running behind a network
+// partition, and its replacement would have the same name.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
@@ -258,11 +258,11 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 	return nil
 }
 
-// undeleteTimeout limits the time to check a node's deletion and to undo it if necessary.
+// undeleteTimeout limits the steps after a node's deletion: checking for newly bound pods, and restoring the node if there are any.
 const undeleteTimeout = 10 * time.Second
 
-// undelete restores a node that received a pod while it was being deleted. It changes nothing if the node's agent has already
-// joined again. The transaction t must undo the revocation of the node's certificate.
+// undelete restores a deleted node. This is needed if a pod was bound to the node during the deletion. It changes nothing if the
+// node's agent has already joined again. The caller passes a transaction that makes the node's revoked certificate valid again.
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}

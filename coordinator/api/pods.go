@@ -47,8 +47,7 @@ func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) 
 	return p, v, err
 }
 
-// checkContainer checks that p has a container with the given name. An empty name is accepted. The error refers to the given
-// field of the request.
+// checkContainer returns a field error if the pod has no container with the given name. An empty name is accepted.
 func checkContainer(p *fleet.Pod, field, name string) error {
 	if name == "" || p.Spec.Container(name) != nil {
 		return nil
@@ -119,8 +118,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return affectedPods(v, c)
 			}
-			// A node's verdict does not change which pods match the filter. It is therefore enough to check the pods that were
-			// already sent to the client.
+			// A node's status has changed. This cannot make additional pods match the filter, so check only the pods that the
+			// client already has.
 			var names []spec.ObjectName
 			for name, p := range known {
 				if p.(*musterv1.Pod).GetNode() == c.Key.Name {

@@ -25,14 +25,14 @@ type resource struct {
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []spec.FieldError
-	// beforeWrite may modify a validated object before it is stored. afterWrite completes the response. Both are also called in a
-	// dry run. Their argument old is nil if the object is new.
+	// beforeWrite may modify a validated object before it is stored. afterWrite completes the response. Both hooks are also
+	// called in a dry run. When an object is created, the "old" parameter is nil.
 	beforeWrite, afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
 	// reserve fills in values that the cluster allocates, such as a Service's IP address. The returned function is called with
 	// the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
-	// deletion returns the writes that delete the given object, and the object for the response. If the field is nil, the
-	// object's record is simply removed.
+	// deletion customizes how an object is deleted. It returns the writes to commit and the object to send to the client. By
+	// default, the object's record is simply removed.
 	deletion func(old spec.Object) ([]store.Write, spec.Object)
 
 	// withStatus converts an object to a message that includes its status. It is used instead of ToProto for kinds whose status
@@ -40,8 +40,8 @@ type resource struct {
 	withStatus func(*store.View, spec.Object) kind.Message
 	// statusFamilies are the families of store records that withStatus reads.
 	statusFamilies []store.Family
-	// affected returns the objects that may be affected by a change in the store. If the field is nil, a change affects only the
-	// object that has the same name as the changed record.
+	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
+	// as the changed record.
 	affected func(*store.View, store.Change) []spec.ObjectName
 }
 

@@ -16,8 +16,8 @@ func (a *API) services() *resource {
 	return &resource{API: a, kind: kind.Service, warn: a.proxyWarning, reserve: a.reserveAddresses}
 }
 
-// uncertainFor is how long a Service's addresses and ports stay reserved if it is unknown whether the write succeeded. It is much
-// longer than the store's timeouts.
+// uncertainFor is how long a Service's addresses and ports stay reserved after a write with an unknown result. It is much longer
+// than the store's timeouts.
 const uncertainFor = 5 * time.Minute
 
 func (a *API) reserveAddresses(object spec.Object) (done func(error), err error) {

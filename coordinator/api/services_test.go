@@ -15,8 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartWith simulates a restart with the given Service CIDR. It creates a new API on the same store, and returns its resource
-// for Services.
+// restartWith simulates a coordinator restart with the given Service CIDR. It returns the new API's handler for Services.
 func (w *fixture) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
 	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()

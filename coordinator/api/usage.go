@@ -126,7 +126,7 @@ func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProb
 	return resp, nil
 }
 
-// probeUsage returns the CPU cost of a probe. If the node has no session, the probe may have stopped, so the measurements are left unset.
+// probeUsage returns the CPU cost of a probe. It omits the measurements if the node is disconnected, because they may be out of date.
 func (s *usageService) probeUsage(v *store.View, r *probes.Row) *musterv1.ProbeUsage {
 	shown := probeToProto(r)
 	pb := &musterv1.ProbeUsage{

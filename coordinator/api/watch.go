@@ -27,11 +27,11 @@ type watcher struct {
 	all func(*store.View) []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the filter.
 	lookup func(*store.View, spec.ObjectName) kind.Message
-	// affected returns the objects that may be affected by the change c. If the field is nil, a change affects only the object
-	// that has the same name as the changed record.
+	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
+	// as the changed record.
 	//
-	// The last argument contains the objects that the client has received. It is nil in a resumed watch, because the objects from
-	// earlier streams are unknown.
+	// The last argument contains the objects that the client has received. It is nil in a resumed watch, because the server does
+	// not know what was sent before.
 	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
@@ -78,8 +78,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	for batch := range sub.C(ctx) {
 		responses := w.responses(cache.View(), req, batch.Changes, sent)
 		for i, resp := range responses {
-			// Only the last response of a batch carries the new revision. If a client is interrupted earlier and resumes, it
-			// therefore receives the whole batch again.
+			// Only the last response of a batch carries the new revision. So if the watch breaks in the middle of a batch, the
+			// resumed watch repeats the whole batch.
 			if resp.Revision = last; i == len(responses)-1 {
 				resp.Revision = batch.Revision
 			}

@@ -137,9 +137,8 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// assigned returns the pods that the session's node should run, according to the view v. The names of the candidates come from
-// the index and from the pods that were already sent. The index may lag behind v, so the caller must call waitIndexed before a
-// full sync.
+// assigned returns the pods that the session's node should run, according to v. It considers only pods that are in the index or
+// were already sent. The index may lag behind v, so the caller must call waitIndexed before a full sync.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {
@@ -152,8 +151,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
-				// The pod runs only once, and an agent with another data directory may already have started it. This agent must
-				// not start the pod or report it as finished.
+				// This pod must not run twice, and a previous agent with a different data directory may have started it. Skip the
+				// pod, so that the current agent neither starts it nor reports it as finished.
 				continue
 			}
 			pods = append(pods, p)

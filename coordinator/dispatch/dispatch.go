@@ -33,7 +33,7 @@ import (
 
 // Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner identifies the running coordinator. It changes with each restart.
+	// Owner is the ID of the running coordinator. The ID changes with each restart.
 	Owner string
 	// ClusterID identifies the cluster. Generation increases with each restore from a snapshot.
 	ClusterID  string
@@ -90,8 +90,8 @@ type Deps struct {
 	Authority Authority
 	// Registry keeps track of the open sessions. If it is nil, New creates a registry.
 	Registry *Registry
-	// Restored is used after a restore from a snapshot. It keeps bindings from being sent to agents until they are confirmed. It
-	// may be nil.
+	// Restored tracks which bindings are confirmed after a restore from a snapshot. Only confirmed bindings are sent to agents.
+	// Restored may be nil.
 	Restored *restored.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter

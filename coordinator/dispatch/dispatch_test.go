@@ -680,7 +680,7 @@ func TestNodeReportsEventsOnlyForItselfAndItsPods(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: &agentv1.EventBatch{Events: []*musterv1.Event{
 		event("Pod", "web"), event("Pod", "other"), event("Node", "node-1"), event("Node", "node-2"), event("Deployment", "web"),
 	}}}})
-	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // the ack proves that the events were processed
+	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // wait for an ack, which arrives after the events are processed
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.events) != 2 || w.events[0].Involved.Name != "web" || w.events[1].Involved.Name != "node-1" || w.events[0].Node != "node-1" {
@@ -724,7 +724,7 @@ func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	}
 }
 
-// sizeLimitedStore is a store that rejects any status with a message as too large.
+// sizeLimitedStore returns ErrTooLarge for every status whose Message field is set.
 type sizeLimitedStore struct{ store.Store }
 
 func (s sizeLimitedStore) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {

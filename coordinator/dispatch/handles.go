@@ -45,8 +45,8 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find returns the range that contains the given handle number, and the offset within that range. It returns nil if the number is
-// unknown. The argument near is an optional range to try first, usually the result of the previous call.
+// find returns the range that contains a handle, and the handle's offset in that range. It returns nil if the handle is unknown.
+// To speed up the search, pass the result of the previous call as the second argument, which may be nil.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

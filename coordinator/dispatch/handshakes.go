@@ -26,13 +26,12 @@ const (
 	// maxUnauthAge limits the lifetime of a connection without a client certificate.
 	maxUnauthAge = time.Minute
 
-	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting
-	// agents. The next three constants estimate the memory of one such connection, in bytes: while it waits, during its
-	// handshake, and while gRPC serves it.
+	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting agents.
 	maxUnauthBytes = 64 << 20
-	waitingCost    = 10 << 10
-	handshakeCost  = 32 << 10
-	unauthCost     = 64 << 10
+	// These are the estimated bytes per unauthenticated connection in each stage: queued, in the handshake, and served by gRPC.
+	waitingCost   = 10 << 10
+	handshakeCost = 32 << 10
+	unauthCost    = 64 << 10
 )
 
 // Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
@@ -51,8 +50,8 @@ type Handshakes struct {
 	// is therefore removed when a connection uses it. It is added again only after a successful handshake with a node
 	// certificate.
 	agents *lru.Cache[string, struct{}]
-	// knownSlots is a semaphore for the handshakes of known agents. unknownSlots is a semaphore for other peers that claim to be
-	// agents. These peers wait for at most maxWait and then proceed anyway.
+	// These semaphores limit the concurrent handshakes of known and of unknown agents. An unknown agent proceeds without a slot
+	// after it has waited for maxWait.
 	knownSlots, unknownSlots slots
 	maxWait                  time.Duration
 	unauth                   *unauthListener
@@ -62,9 +61,10 @@ type Handshakes struct {
 	life context.Context // canceled by Stop
 }
 
-// NewHandshakes returns the credentials for cfg. maxWait limits how long an unknown agent waits before its handshake starts. It
-// must be much shorter than the lease TTL, because unauthenticated peers can keep the queue full and so force agents to wait that
-// long.
+// NewHandshakes returns gRPC server credentials that use the given TLS config.
+//
+// maxWait limits how long an unknown agent waits before its handshake starts. An attacker can keep the queue full, so that every
+// unknown agent waits this long. maxWait must therefore be much shorter than the lease TTL.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -103,8 +103,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// Read the SNI name from the ClientHello before starting TLS. A connection that waits inside crypto/tls would need more than
-	// twice as much memory.
+	// Read the SNI name from the ClientHello here, so that the connection can be queued before TLS starts. Queuing it inside
+	// crypto/tls would need more than twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {
@@ -153,8 +153,8 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Unauthenticated returns a listener for connections without a client certificate. Their TLS handshake is complete, so the server
-// that accepts them needs no credentials.
+// Unauthenticated returns a listener for connections without a client certificate. These connections have already completed the
+// TLS handshake, so serve them without TLS credentials.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
 // unauthListener is a listener that gets its connections from Handshakes.
@@ -167,7 +167,7 @@ type unauthListener struct {
 // offer passes conn to a call of Accept. If the listener is closed, it closes conn instead. An accepted connection is closed
 // after maxUnauthAge, or when ctx is canceled.
 func (s *unauthListener) offer(ctx context.Context, conn net.Conn) {
-	// A deadline would not work, because gRPC clears it after the connection is handed over.
+	// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
 	ctx, cancel := context.WithTimeout(ctx, maxUnauthAge)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	c := &unauthConn{conn, func() { stop(); cancel() }}

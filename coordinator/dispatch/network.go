@@ -18,8 +18,8 @@ const nodesChunk = 2000
 // routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
 
-// routeChangedLocked records the routing fields of a node's info and reports whether they have changed. rec is nil if the node
-// was deleted. Other fields change with every image pull, and such changes must not wake all sessions.
+// routeChangedLocked records a node's routing information and reports whether it has changed. rec is nil if the node was deleted.
+// The rest of the node info is ignored, because it changes with every image pull.
 func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	if rec == nil {
 		delete(d.routes, node)

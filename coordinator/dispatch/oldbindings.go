@@ -16,8 +16,8 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's old bindings, which were replaced while their pods might still be running. It omits bindings
-// that were started from another data directory, because this agent cannot know whether their processes have exited.
+// oldBindings returns the node's old bindings: bindings that were replaced, but whose pods may still be running. It omits the
+// bindings of previous agents with a different data directory. The current agent cannot know whether those pods have exited.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {

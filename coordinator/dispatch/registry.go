@@ -2,8 +2,7 @@ package dispatch
 
 import "sync"
 
-// Registry contains the open sessions. It is a separate type, so that components that are created before the Dispatch can also
-// wake sessions.
+// Registry contains the open sessions. It is separate from Dispatch, because some components need it before the Dispatch is created.
 type Registry struct {
 	mu       sync.Mutex
 	sessions map[string]*session // by node

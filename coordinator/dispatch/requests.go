@@ -46,14 +46,13 @@ type request struct {
 	input <-chan *agentv1.InteractResponse
 	// forward is true for a port-forward request.
 	forward bool
-	// consumed counts the input bytes that the agent has acknowledged. sendInput resets the counter when reading it. The channel
-	// consumedMore signals that the counter has increased.
-	consumed     atomic.Int64
+	// consumed counts the input bytes that the agent has acknowledged. sendInput reads and resets it.
+	consumed atomic.Int64
+	// consumedMore is notified when the agent acknowledges more input.
 	consumedMore chan struct{}
 }
 
-// inputWindow is the number of input bytes that may be sent to an agent without an acknowledgement. The last message may exceed
-// this limit.
+// inputWindow is the flow control window for input to an agent. Sending pauses once at least this many bytes are unacknowledged.
 const inputWindow = 32 << 10
 
 type requestTable struct {
@@ -189,9 +188,8 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// findRequest returns the request with the given ID, for which a response has arrived. The response must arrive on the same
-// connection that the request was sent on. It must also use the right type of stream: Interact for requests with input, and
-// Answer for other requests.
+// findRequest returns the request that an incoming response belongs to. The response must use the same connection as the request.
+// It must also use the right RPC: Interact if the request has input, and Answer otherwise.
 func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {

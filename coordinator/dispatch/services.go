@@ -20,7 +20,7 @@ const maxChunkBytes = 1 << 20
 // SIGTERM.
 const drainDelay = time.Second
 
-// draining reports whether the request to stop a pod must still be delayed, so that its Services can first stop sending traffic
+// draining reports whether it is still too early to stop a pod. The delay gives the pod's Services time to stop sending traffic
 // to it. A timer wakes the session when the delay is over.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]

@@ -93,9 +93,9 @@ type sentPod struct {
 	epoch, revision int64
 	stop            bool
 	handle          uint32
-	// ending is true once the agent was asked to stop the pod. If that request is delayed, drainStart is the time at which the
-	// delay began.
-	ending     bool
+	// ending is true once the agent has been asked to stop the pod.
+	ending bool
+	// drainStart is the time at which the session began to delay the stop request (see Dispatch.draining).
 	drainStart time.Time
 }
 
@@ -119,7 +119,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
-	// Wait in the queue before opening the lease. Once the lease is open, the leader expects the agent to renew it on time.
+	// Acquire a slot before opening the lease. In the opposite order, a long wait would make the agent's first renewal late.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer d.dismiss(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// Wait until the cache includes the write that opened the lease. Fencing is safe only if the full sync is at least that recent.
+	// Wait until the cache has the new lease record. A full sync from an older state would make fencing unsafe.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}

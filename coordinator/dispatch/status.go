@@ -62,8 +62,7 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final and is never replaced. However, it must be written on behalf of the newest session, because a
-	// write for a closed session would fail.
+	// A Stopped status is final, so keep it. But attach it to the newest session, because writes from a closed session fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -110,8 +109,8 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// handleStatuses queues the statuses that belong to the node's current bindings. Any other status could replace a valid status in
-// the queue, so it is rejected immediately with NotYours.
+// handleStatuses queues the statuses that belong to the node's current bindings. It rejects all other statuses with NotYours.
+// They must not enter the queue, where they could replace a valid status.
 func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
@@ -135,7 +134,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	if batch.GetComplete() { // the agent has reported all its pods, so the pods of any unreported old bindings are not running
+	if batch.GetComplete() { // the agent has reported all its pods, so the pods that remain in s.old are not running
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}
@@ -208,7 +207,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
-			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() { // keep a final phase even if the agent lost its state
+			// a finished pod stays finished, even if the agent lost its state
+			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() {
 				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}
 			if sameStatus(old, p.report) || sameBinding && old.Stopped {
@@ -256,7 +256,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					d.statuses.of(p.name).putBack(p) // the lease record changed during the write, because its extension for a shutdown began or ended
+					d.statuses.of(p.name).putBack(p) // retry: the lease record has changed, but this session still has the lease
 				} else {
 					p.from.cancel(errLease) // the agent resends the status in its next session
 				}

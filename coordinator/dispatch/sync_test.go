@@ -48,8 +48,7 @@ func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
-	// known contains the addresses that the agent has received for each Service. The function expect reads messages until these
-	// addresses equal its argument.
+	// known contains the addresses that the agent has received for each Service.
 	known := map[string]string{}
 	expect := func(want map[string]string) {
 		t.Helper()

@@ -155,7 +155,7 @@ func TestAllows(t *testing.T) {
 	}
 }
 
-// evictionRead represents an eviction in progress. It contains the state that the eviction has read before its write.
+// evictionRead is an eviction that has read the current state, but has not written yet.
 type evictionRead struct {
 	pods  []Pod
 	state int // the budget state's revision
@@ -163,8 +163,8 @@ type evictionRead struct {
 	lost  int // healthy pods lost so far for reasons other than eviction
 }
 
-// This test interleaves evictions with readiness changes and node losses. Each eviction reads first and writes later, on the
-// condition that the budget's state is unchanged.
+// This test interleaves evictions with readiness changes and node losses. Each eviction has two steps, a read and a write. The
+// write fails if the budget's state has changed since the read.
 func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 8).Draw(t, "pods")

@@ -30,7 +30,7 @@ const retryDelay = 200 * time.Millisecond
 
 // Config configures an Elector.
 type Config struct {
-	// Owner identifies the running coordinator. It changes with each restart.
+	// Owner is the ID of the running coordinator. The ID changes with each restart.
 	Owner string
 	// TTL is how long the leader key remains after the leader has crashed. The default is 5 s and the minimum is 2 s.
 	TTL time.Duration
@@ -118,8 +118,8 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		}
 		free := store.Cond{Key: Key}
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// Wait if another coordinator owns the key. A key with our own ID is left from an earlier term, or from a write whose
-			// result was unknown. Such a key is rewritten with the new lease.
+			// Wait if another coordinator owns the key. If the key has our own ID, overwrite it. Such a key remains from an
+			// earlier term, or from a write with an unknown result.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
 				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
@@ -247,7 +247,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		}
 		recs, revision, err := e.store.List(ctx, store.Leader)
 		if err != nil {
-			continue // the next watch will fail with ErrCompacted again, so the List call is retried
+			continue // retry: the watch fails with ErrCompacted again, which leads back here
 		}
 		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
 			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)

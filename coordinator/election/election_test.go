@@ -488,7 +488,7 @@ func TestFailedCampaignLeaksNoLeaseAndLogsOnce(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		granted++ // the lease of the successful campaign was not counted
+		granted++ // also count the lease of the successful campaign
 		if granted < 100 || granted != revoked || !led {
 			t.Errorf("%d leases granted, %d revoked, led %v", granted, revoked, led)
 		}

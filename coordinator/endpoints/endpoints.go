@@ -32,9 +32,10 @@ type member struct {
 
 type backend struct {
 	spec.Endpoint
-	// unreachable is true if the pod is unready only because its node does not respond. lastResort is also true if the cause may
-	// be a fault in the coordinator's own network. If a Service has no ready pods, it sends its traffic to the pods with
-	// lastResort set.
+	// unreachable is true if the pod is unready only because its node does not respond.
+	//
+	// lastResort marks an unreachable pod that may be healthy, because the fault may be in the coordinator's network. A Service
+	// uses such pods if it has no ready pods.
 	unreachable, lastResort bool
 }
 
@@ -45,7 +46,7 @@ type label struct{ namespace, key, value string }
 type entry struct {
 	service *spec.Service      // nil if only an Endpoints object exists
 	manual  *spec.Endpoints    // written by a user; nil if the Service has a selector
-	route   *spec.ServiceRoute // cached for all sessions; nil after a change
+	route   *spec.ServiceRoute // a cache that all sessions share; reset to nil when the entry changes
 	indexed label              // the key of this entry in Table.selecting
 	members map[string]backend // by the pod's name
 	changed int64              // highest revision of the records from which the entry was computed
@@ -62,8 +63,9 @@ type Table struct {
 	// pods is keyed by namespace and name. It covers only namespaces that have Services.
 	pods   map[string]map[string]*member
 	byNode map[string]map[spec.ObjectName]bool
-	// The map labelled indexes pods by each of their labels. The map selecting indexes each Service by one label from its selector.
-	labelled  map[label]map[string]*member
+	// labelled is an index of pods by label. A pod is listed under each of its labels.
+	labelled map[label]map[string]*member
+	// selecting is an index of Services by label. A Service is listed under only one label of its selector.
 	selecting map[label]map[string]*entry
 	revision  int64
 	watches   map[*Watch]bool

@@ -122,7 +122,7 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
-// If a machine loses power or its agent hangs, the session stays open until it times out.
+// The failed node in this test still has an open session. After a power failure or a hang, that is normal until the session times out.
 func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
 	for guard, want := range map[GuardResult]spec.Verdict{GuardSilent: spec.VerdictLost, GuardAgentDown: spec.VerdictAgentDown} {
 		f := newFleet(3, 1)

@@ -34,8 +34,8 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the longest delay of the leader loop that is considered normal. If the loop is delayed for longer, the nodes
-	// get that much extra time to renew their leases.
+	// MaxLoopLag is the longest normal delay of the leader loop. A longer delay is added to the time that nodes have to renew
+	// their leases.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
@@ -45,12 +45,11 @@ const (
 	reconnectWait, reconnectWaitPerNode, maxReconnectWait = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
 	// maxGrace limits the extra time that nodes get for their lease renewals while other nodes reconnect after a leader change.
 	maxGrace = 10 * time.Second
-	// maxWitnesses limits how many gossip members are asked at a time to confirm the loss of a node.
-	//
-	// AnswerTTL is how long a witness's report that it could not reach the node is reused while failover is frozen. Every report
-	// expires after 1.5 × AnswerTTL.
+	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
-	AnswerTTL    = 10 * time.Second
+	// AnswerTTL is how long a witness's confirmation of a loss is reused while failover is frozen. All witness reports expire
+	// after 1.5 × AnswerTTL.
+	AnswerTTL = 10 * time.Second
 	// breakerWindow is the period over which the circuit breaker counts lost nodes.
 	breakerWindow = time.Minute
 	// If a node is lost flapCount times within flapWindow, it gets a penalty: it becomes the last choice for new pods. The first
@@ -76,9 +75,10 @@ type Input struct {
 
 	// connected counts the nodes that have a session. observeFleet sets this field and the following ones.
 	connected int
-	// machines counts the nodes that do not run on the coordinator's machine, except nodes that were lost long ago. The field
-	// reachable counts how many of these nodes respond. A node responds if it renews its lease on time, or if its machine reports
-	// that the agent is not running.
+	// machines is the number of remote nodes, not counting nodes that were lost long ago.
+	//
+	// reachable is the number of these nodes that respond. A response is either a timely lease renewal, or a report from the
+	// machine that its agent is not running.
 	machines, reachable int
 	// isolatedAt and lastReconnect are copied from the Tracker.
 	isolatedAt    time.Duration
@@ -89,10 +89,10 @@ type Input struct {
 type Plan struct {
 	// Status contains the node statuses to write.
 	Status map[string]spec.NodeStatus
-	// Check maps each node that should be checked to the number of witnesses to ask.
+	// Check contains the nodes that the leader should check. The value is the number of witnesses to ask.
 	Check map[string]int
-	// Evacuate maps each node whose pods may move to the cause. Fenced pods must additionally wait until their old instance is
-	// certainly dead.
+	// Evacuate contains the nodes whose pods may move. The value is the reason. Fenced pods must still wait until their old
+	// instance is certainly dead.
 	Evacuate map[string]string
 	// Flapping contains the nodes that were lost repeatedly and are now the last choice for placement.
 	Flapping map[string]bool
@@ -111,8 +111,8 @@ type Plan struct {
 type Tracker struct {
 	nodes   map[string]*node
 	started bool
-	// isolatedAt is the last time at which the coordinator was cut off from most nodes, or else the time at which it became
-	// leader. If a node was silent before this time, the node may not be at fault.
+	// isolatedAt is the last time that the coordinator was cut off from most nodes. Initially, it is the start of the leadership
+	// term. A node's silence before this time may be the coordinator's fault.
 	isolatedAt time.Duration
 	isolated   bool
 	// lastReconnect is the last time at which a node reconnected after a leader change or a network outage.
@@ -122,8 +122,8 @@ type Tracker struct {
 	// before these nodes were lost.
 	frozenFor     map[string]bool
 	readyAtFreeze int
-	// resumedUntil is set by Resume. Until this time, failover cannot freeze. Nodes that are lost before this time cannot cause a
-	// later freeze either.
+	// resumedUntil is the end of the period after Resume in which failover cannot freeze. Nodes that are lost before this time
+	// never count toward a freeze.
 	resumedUntil time.Duration
 }
 

@@ -385,7 +385,7 @@ func TestReconnectWaitGrowsWithFleetSize(t *testing.T) {
 func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes    int
-		expected bool // one more node reconnects in each pass
+		expected bool // if true, another node reconnects in each pass
 		member   string
 		timeout  time.Duration
 	}{
@@ -497,7 +497,7 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	lose := func() {
 		f.cut("n1", GuardRefused)
 		f.runFor(sec)
-		f.node("n1").Guard = GuardAgentRuns // the guard responds briefly, which must not make this loss count twice
+		f.node("n1").Guard = GuardAgentRuns // a brief response from the guard must not split one loss into two
 		f.tick(100 * ms)
 		f.node("n1").Guard = GuardRefused
 		f.tick(100 * ms)
@@ -786,7 +786,7 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 	for i := 6; i < 9; i++ {
 		f.reconnect(f.nodes[i].Node)
 	}
-	cut(false) // after a restart, leases count as valid again
+	cut(false) // a restarted coordinator does not consider the leases expired yet
 	f.runFor(12 * sec)
 	cut(true)
 	if f.runFor(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {

@@ -21,7 +21,7 @@ import (
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	recentlyReady, readyNow := 0, 0
 	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
-	hasPods, waiting := false, false // hasPods: a lost node has pods; waiting: an unreachable node has pods
+	hasPods, waiting := false, false // whether there are pods on lost nodes and on unreachable nodes, respectively
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
@@ -74,7 +74,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 		return
 	}
 	t.frozenFor = nil
-	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) { // also limit the rate if the loss is older than breakerWindow
+	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) { // the second condition covers losses older than breakerWindow
 		p.MovesPerSecond = max(1, in.FreePods/5)
 	}
 	p.Evacuate = lost
@@ -82,8 +82,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
-// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
-// breakerWindow. Nodes that are lost before the end of that period cannot cause a later freeze either.
+// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover cannot freeze again until
+// breakerWindow has passed. Nodes that are lost before then never count toward a freeze.
 func (t *Tracker) Resume(now time.Duration) bool {
 	if t.frozen == "" {
 		return false
@@ -92,14 +92,14 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// countsAsRecent reports whether a lost node counts toward freezing failover. That is the case if the node was lost recently, or
-// if failover is already frozen because of this node.
+// countsAsRecent reports whether the circuit breaker counts a lost node. It counts nodes that were lost recently, and nodes that
+// caused the current freeze.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// confirmed reports whether the loss of a node is confirmed. Unlike Tracker.corroborated, it remembers an earlier confirmation
-// until some witness reaches the node. This is needed because different witnesses are asked over time.
+// confirmed is like Tracker.corroborated, but a true result stays true until a witness reaches the node. Otherwise, the result
+// could change only because different witnesses were asked.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
@@ -118,7 +118,7 @@ func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	others, all := 0, 0
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		// Nodes on the coordinator's machine would have the same network fault.
+		// Nodes on the coordinator's machine cannot confirm a remote loss, because they share the coordinator's network faults.
 		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local {
 			continue
 		}

@@ -53,9 +53,8 @@ type Span struct {
 	Reached bool
 }
 
-// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. Both arguments give the time at
-// which the move ended, first on the leader's clock and then on the wall clock. If the pod never became ready, the last span ends
-// at that time.
+// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. The arguments are the end time of
+// the move, on the leader's clock and on the wall clock. If the pod never became ready, the last span ends at that time.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}

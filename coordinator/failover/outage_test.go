@@ -29,14 +29,15 @@ type network struct {
 type path struct {
 	tcp, udp, guard bool // whether the session, gossip and guard checks get through
 	dead            bool // the node has failed permanently
-	// The coordinator notices the broken session at the time in "breaks". The agent reconnects at the time in "back".
+	// These are the times at which the coordinator notices the broken session, and at which the agent reconnects.
 	breaks, back time.Duration
-	missed       time.Duration // when the node became silent although most others were reachable
+	missed       time.Duration // when this node became silent while most other nodes were reachable
 	// gossip is the time of the next change to the node's gossip state.
 	gossip time.Duration
-	// tested is the time at which the current guard check completes. The field "found" contains the result of that check.
+	// tested is the time at which the current guard check completes.
 	tested time.Duration
-	found  GuardResult
+	// found is the result of the current guard check.
+	found GuardResult
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -96,7 +97,7 @@ func (w *network) step(d time.Duration) {
 			p.missed = never
 		case p.missed == never:
 			p.missed = now
-		case now-p.missed > lease-sec: // restore the link, because after a longer outage it would be correct to declare the node Lost
+		case now-p.missed > lease-sec: // end the outage before the lease expires, or the node would really be Lost
 			p.tcp, p.udp, p.guard, p.back, p.missed = true, true, true, now, never
 		}
 		switch {
@@ -123,7 +124,7 @@ func (w *network) updateGossip(i int, now time.Duration) {
 	alive := p.udp || !p.dead && slices.ContainsFunc(w.paths, func(o path) bool { return o.udp && !o.dead })
 	if w.nodes[i].Local {
 		alive = true
-	} else if !p.udp && !p.dead { // members on the coordinator's machine share its outage
+	} else if !p.udp && !p.dead { // try an indirect path through a member on another machine
 		alive = false
 		for j := range w.paths {
 			alive = alive || w.paths[j].udp && !w.nodes[j].Local
@@ -206,7 +207,7 @@ func (w *network) outage(t *rapid.T, check func()) {
 		}
 		restore[i]()
 	}
-	blips := make([]time.Duration, len(w.paths)) // end times of additional short outages of single nodes
+	blips := make([]time.Duration, len(w.paths)) // for each node, the end time of its brief extra outage, or 0
 	for range rapid.IntRange(1, 600).Draw(t, "length") {
 		if i := int(w.random(100*sec) / (100 * ms)); i < len(blips) && blips[i] == 0 {
 			w.set(i, false, false, false)
@@ -275,7 +276,7 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes int
-		local int                                 // this many nodes, starting with n1, run on the coordinator's machine
+		local int                                 // the number of nodes on the coordinator's machine (n1, n2, ...)
 		setup map[string]func(f *fleet, n string) // how each missing node fails
 		leave int
 		why   string // expected reason for the freeze
@@ -351,7 +352,7 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		before func(w *network)
-		within time.Duration // counted from the node's failure or from the end of the outage
+		within time.Duration // the time limit, measured from the node's failure or the end of the outage
 	}{
 		{"no outage", func(*network) {}, 2500 * ms},
 		{"node dies after a 30 s outage", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},

@@ -29,7 +29,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 	}
 	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
-	// A long pause of the coordinator counts as isolation, because nodes could not renew their leases.
+	// Treat a long pause of the coordinator like isolation. In both cases, healthy nodes cannot renew their leases.
 	if t.isolated || in.LoopLag > MaxRenewalAge {
 		t.isolatedAt = in.Now
 	}
@@ -45,17 +45,17 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	return reconnected
 }
 
-// observeNode records the signals of one node. If the leader loop was delayed, the node gets that much extra time to renew its lease.
+// observeNode records the signals of one node. A delay of the leader loop does not count as silence of the node.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
-		// A new leader starts from the stored verdict, and counts the node's silence from now.
+		// This leader sees the node for the first time. Start with the stored verdict, and treat the node as if it had just been seen.
 		n = &node{
 			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.lastReady = in.Now // the node was Ready recently, so it counts in the decision to freeze failover
+			n.lastReady = in.Now // treat the node as recently Ready, so that the circuit breaker counts it
 		}
 		if s.StoredFrozen {
 			if t.frozenFor == nil {
@@ -76,8 +76,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	return n
 }
 
-// awaitReconnect starts a period in which the node may reconnect. The period is the same as after a leader change. During this
-// period, an Unreachable node is treated as Ready.
+// awaitReconnect gives the node time to reconnect, as a new leader would. An Unreachable node is treated as Ready during this time.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
@@ -96,8 +95,8 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting reports whether more nodes are still expected to reconnect. It returns false if no node has reconnected for
-// the given duration, or if the whole wait has reached maxReconnectWait.
+// othersReconnecting reports whether more nodes are expected to reconnect. It returns false once the last reconnect is older than
+// the given duration, or the total wait reaches maxReconnectWait.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

@@ -28,7 +28,7 @@ const (
 // answered reports whether the guard sent a valid response.
 func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 
-// Witness is the report of another gossip member that tried to reach a node on the leader's behalf.
+// Witness is the report of a gossip member that has checked a node for the leader.
 type Witness struct {
 	Member, Domain string
 	// Guard is the result of the witness's attempt to contact the node's guard. AgentAnswered is true if the node's agent
@@ -69,7 +69,8 @@ type Signals struct {
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
 	Responded int
-	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if the OnTime method returns true.
+	// HasPods is true if an unfinished pod is bound to the node. It may be left unset for a node that renews its lease on time
+	// (see OnTime).
 	HasPods bool
 	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The causes of the verdict Unreachable. They are stored and compared as values, so their text must not change.
+// These are the reasons why a node can be Unreachable. Do not change the strings, because they are compared with values in the store.
 const (
 	causeDown = "session down"
 	causeLate = "renewals late"
@@ -35,23 +35,24 @@ type node struct {
 	cause    string
 	notReady bool
 	member   string
-	// inherited is true while the verdict comes from the previous leader or from before an outage. Such a verdict never moves pods.
+	// inherited is true if the verdict was made by the previous leader, or before an outage. Pods are never moved because of such
+	// a verdict.
 	inherited bool
-	// graceExpired is true if the node is Lost because its agent was down for longer than the agent grace.
+	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last time at which a check found that the agent was running, although it did not renew its lease.
+	// lastSeenRunning is the last time that a check found the agent running but not renewing its lease.
 	lastSeenRunning time.Duration
 	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
 	// unreachableSince is the time at which the node stopped being Ready.
 	unreachableSince time.Duration
-	losses           []time.Duration // times within flapWindow at which the node was lost while it had pods
+	losses           []time.Duration // times of the node's losses within flapWindow; a loss counts only if the node had pods
 	counted          bool            // true if the current outage was already added to n.losses
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
 	lastReady        time.Duration // negative if the node was never Ready
-	confirmed        bool          // the loss was confirmed, and no witness has reached the node since
+	confirmed        bool          // true after the loss is confirmed, until a witness reaches the node
 }
 
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
@@ -75,7 +76,7 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	case n.inherited && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // the node still has time to reconnect
 	case n.inherited && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
-		return n.verdict, n.cause // keep the inherited verdict until the first check
+		return n.verdict, n.cause // keep the earlier verdict until the guard has been checked
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
 	n.inherited = n.inherited && !known
@@ -123,7 +124,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		n.lastSeenRunning = in.Now
 		return spec.VerdictUnreachable, whyCutOff, true
 	}
-	switch { // without new information, a verdict never improves
+	switch { // without new information, a failed node stays failed
 	case n.graceExpired:
 		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
 	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
@@ -132,9 +133,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite reports whether a node's new cause must be stored although its verdict is unchanged. Most such changes are not
-// worth a write, but there are two exceptions. One is a change to the warning on a Ready node. The other is that the node
-// becomes, or stops being, cut off from the coordinator.
+// causeNeedsWrite reports whether a change of a node's cause must be stored, even if the verdict is the same. To save writes,
+// only two changes are stored: a different warning on a Ready node, and a different result of isCutOff.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
 }

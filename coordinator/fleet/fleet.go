@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodFamilies lists the store families whose records make up a Pod. Code that follows changes to pods must watch all of these
-// families. The order matters, because the function join checks each record against the records of earlier families.
+// PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. The order
+// matters, because each record is checked against the preceding records (see join).
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
 // NodeFamilies lists the store families whose records make up a Node.

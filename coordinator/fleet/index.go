@@ -44,7 +44,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		list = list[:1] // all pods are new, so the Pods family is enough to find their names
+		list = list[:1] // the index is empty, so store.Pods alone provides all names
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
@@ -109,7 +109,7 @@ func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
 	for node := range evacuating {
 		n += len(s.ByNode[node])
 	}
-	if n > len(s.Pods)/8 { // returning all pods is cheaper than sorting this many
+	if n > len(s.Pods)/8 { // with so many matches, it is cheaper to return all pods, which are already sorted
 		return s.Pods
 	}
 	out := slices.AppendSeq(make([]*Pod, 0, n), maps.Keys(s.unsettled))
@@ -134,7 +134,6 @@ func find(pods []*Pod, name spec.ObjectName) (int, bool) {
 	return slices.BinarySearchFunc(pods, name, func(p *Pod, n spec.ObjectName) int { return byName(p.Key(), n) })
 }
 
-// ownerUID returns "" if p is nil or has no owner.
 func (p *Pod) ownerUID() string {
 	if p == nil || p.Owner == nil {
 		return ""
@@ -142,7 +141,6 @@ func (p *Pod) ownerUID() string {
 	return p.Owner.UID
 }
 
-// nodeName returns "" if p is nil or not bound.
 func (p *Pod) nodeName() string {
 	if p == nil {
 		return ""

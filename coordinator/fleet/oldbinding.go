@@ -66,9 +66,8 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings that must end before p can be bound. Only fenced pods have to wait. Such a pod waits
-// for old bindings with the same pod name. If its Deployment has the Recreate strategy, it also waits for the old bindings of the
-// Deployment's other pods.
+// BlockingBindings returns the old bindings that p must wait for before it can be bound. Only fenced pods wait. They wait for old
+// bindings with the same pod name. In a Deployment with the Recreate strategy, they wait for the old bindings of all its pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil

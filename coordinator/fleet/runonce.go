@@ -15,20 +15,20 @@ func (p *Pod) Started() bool {
 	return h != nil && h.Status.Started()
 }
 
-// BoundToOther reports whether the pod was bound to an agent with a different data directory. The argument is the ID of the data
-// directory to compare with.
+// BoundToOther reports whether the pod was bound to an agent other than the given agent. An agent is identified by the ID of its
+// data directory.
 func (p *Pod) BoundToOther(instance string) bool {
 	return p.Binding != nil && p.Binding.Instance != "" && p.Binding.Instance != instance
 }
 
-// Orphaned reports whether the pod may still be running where the given agent instance cannot control it. This happens, for
-// example, if the node's machine was replaced. A fenced pod is never orphaned, because it stopped when the earlier agent's lease
-// expired.
+// Orphaned reports whether the pod was bound to a previous agent of its node and may still be running. This can happen if the
+// node's machine was replaced. The argument is the ID of the current agent's data directory. A fenced pod is never orphaned,
+// because it stops when the previous agent's lease expires.
 func (p *Pod) Orphaned(instance string) bool {
 	return p.BoundToOther(instance) && p.Binding.Class != spec.Fenced && !p.Phase().Final()
 }
 
-// Orphaned reports whether p may still be running where the current agent of its node cannot control it. See [Pod.Orphaned].
+// Orphaned calls [Pod.Orphaned] for the current agent of the pod's node. It returns false if the node has no node info.
 func Orphaned(v *store.View, p *Pod) bool {
 	facts, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
 	return ok && p.Orphaned(facts.Instance)

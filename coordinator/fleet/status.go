@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodStatus returns the status that users see. Unlike Pod.LastStatus, it marks the pod as not ready if the node's status has
-// PodsNotReady set. It does the same for a pod that has restartPolicy Never and is orphaned (see [Pod.Orphaned]).
+// PodStatus returns the status that users see. It is like Pod.LastStatus, but shows the pod as not ready in two more cases:
+//   - The node's status has PodsNotReady set.
+//   - The pod has restartPolicy Never and is orphaned (see [Pod.Orphaned]).
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
@@ -28,7 +29,8 @@ func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
 // It ignores the health of the pod's node.
 func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }
 
-// statusOn returns the pod's status. If node.PodsNotReady is true, an unfinished pod is marked as not ready. The argument may be nil.
+// statusOn returns the pod's status, adjusted for the status of its node, which may be nil. If node.PodsNotReady is true, an
+// unfinished pod is marked as not ready.
 func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	if p.Current() == nil {
 		return p.pendingStatus()

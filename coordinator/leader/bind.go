@@ -40,7 +40,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		request = append(request, p)
 	}
 	t.mu.Unlock()
-	// Do not count these pods on their old nodes. Otherwise, they would still affect affinity and topology spread there.
+	// Exclude the moving pods from their old nodes. Otherwise, they would still affect affinity and topology spread there.
 	nodes := t.nodeCache.nodes(&t.index, names)
 	for i := range nodes {
 		n := &nodes[i]
@@ -111,10 +111,11 @@ func (t *termState) pace(now time.Duration, v *store.View, candidates []candidat
 type choice struct {
 	candidate
 	to string
-	// infoRevision is the revision of the chosen node's info. instance identifies the data directory of its agent.
+	// infoRevision is the revision of the chosen node's NodeInfo record.
 	infoRevision int64
-	instance     string
-	move         *failover.Move
+	// instance is the ID of the agent's data directory on the chosen node.
+	instance string
+	move     *failover.Move
 }
 
 // txn returns the transaction that writes the new binding. The transaction requires that the pod, its old binding and the new

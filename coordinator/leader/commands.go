@@ -33,7 +33,7 @@ var (
 	ErrSecondInstanceRisk = errors.New("its node is lost and the old instance may still run")
 	// ErrNotBound means that the pod cannot move because it has no node.
 	ErrNotBound = errors.New("is not bound to a node")
-	// ErrRunsOnce means that a move would stop the pod without starting it again.
+	// ErrRunsOnce means that the pod cannot move, because it has already started and must not be restarted.
 	ErrRunsOnce = errors.New("has started and has restartPolicy Never, so it can't run on another node: delete it to stop it")
 	// ErrFinished means that the pod has completed, so a move would run it a second time.
 	ErrFinished = errors.New("has finished: there is nothing to move")

@@ -12,15 +12,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deploymentMemo records the inputs of the last decision about a Deployment, so that the leader can skip the Deployment while it
-// is unchanged. The memo becomes invalid when the inputs or the pods change, or at the time in the "due" field.
+// deploymentMemo lets the leader skip a Deployment that has not changed since it was last reconciled. The memo is valid until the
+// Deployment's inputs or pods change, or until the next check is due.
 type deploymentMemo struct {
 	seen deploymentInputs
 	due  time.Duration
 }
 
-// deploymentInputs contains the store revisions and the restart limiter state on which the last decision about a Deployment was
-// based. It does not cover the Deployment's pods.
+// deploymentInputs is used to detect changes to a Deployment, apart from changes to its pods. It consists of store revisions and
+// the state of the restart limiter.
 type deploymentInputs struct {
 	deployment, status, history int64
 	deferred                    string
@@ -83,7 +83,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 }
 
 // reconcileDeployment calls workload.Decide for one Deployment and writes the result to the store. It returns the time at which
-// it should be called again. rec is the Deployment's record, and st is its stored status or nil.
+// the next call is due. The stored status st may be nil.
 func (t *termState) reconcileDeployment(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
@@ -101,8 +101,8 @@ func (t *termState) reconcileDeployment(
 	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool {
 		return restored.Unreported(p) && !onLostNode(v, p)
 	}) {
-		// Update only the status, and do not create or delete pods. Some pods have not reported since the restore, but they may
-		// be healthy.
+		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
+		// not create or delete pods.
 		out = workload.Decision{Status: out.Status}
 	}
 	due := now + resyncInterval

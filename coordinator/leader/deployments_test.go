@@ -97,7 +97,7 @@ func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 	leadWithLag(t, 2, 300*time.Millisecond, func(w *world) {
 		made := map[string]bool{}
-		// Unrelated writes keep waking the leader before its own writes reach the cache.
+		// Keep waking the leader with unrelated writes, so that it runs while the cache still lacks the leader's latest writes.
 		pass := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 				w.put(store.Key{Family: store.Config, Name: "other"}, &spec.Blob{})

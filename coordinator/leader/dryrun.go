@@ -30,8 +30,7 @@ func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 	return nodes
 }
 
-// fits reports whether the pod fits on some node, according to a cached snapshot of the nodes. Even if it returns false, the pod
-// may still fit.
+// fits is a quick check whether the pod fits on some node. It uses cached node data, and may return false for a pod that does fit.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {

@@ -65,10 +65,11 @@ type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failo
 // WitnessRequest describes a request to other gossip members (witnesses) to check whether they can reach a node.
 type WitnessRequest struct {
 	Node *fleet.Node
-	// Max is the number of witnesses to ask. Round numbers the checks of this node. Different witnesses are selected in each
-	// round, because some witnesses may never respond.
+	// Max is the number of witnesses to ask. Round is the sequence number of this check of the node. Each round selects different
+	// witnesses, because some may never respond.
 	Max, Round int
-	// Answered contains the members whose last report is still valid. They count as responding, and are not asked again.
+	// Answered contains the witnesses whose last report is still valid. They are not asked again, but are counted as if they had
+	// responded.
 	Answered map[string]bool
 }
 
@@ -105,8 +106,8 @@ type Deps struct {
 	Events  Events
 	// Wakeup lets other components trigger a pass. It may be nil.
 	Wakeup Wakeup
-	// RestartsDeferred takes the UID of a Deployment. It returns the reason why the Deployment's liveness restarts are deferred,
-	// or "" if they are not. The second result is false until the agents have reported. The field may be nil.
+	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. The second
+	// result is false until the agents have reported. RestartsDeferred may be nil.
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
@@ -123,8 +124,7 @@ type Metrics interface {
 	Failover(f *spec.Failover)
 }
 
-// Traces records a trace for each move when the move ends. The argument now is a reading of the leader's clock, and outcome is
-// one of the Outcome constants.
+// Traces records a trace at the end of each move. It receives the current time on the leader's clock and one of the Outcome constants.
 type Traces interface {
 	Moved(m *failover.Move, now time.Duration, outcome string)
 }

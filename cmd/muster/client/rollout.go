@@ -38,7 +38,7 @@ func rolloutCommand(o *options) *cobra.Command {
 		o.objectFlags(cmd, completeObjects(o))
 		return cmd
 	}
-	// simple returns a subcommand that modifies a Deployment with the function change.
+	// simple returns a subcommand that modifies one Deployment and prints a confirmation.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
 		return verb(use, short, func(ctx context.Context, c *client, name string) error {
 			changed, err := changeDeployment(ctx, o, c, name, change)

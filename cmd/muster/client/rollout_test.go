@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// site applies the function change to the Deployment named "site", which the helper aCluster creates.
+// site lets a test modify the Deployment named "site".
 func (f *fake) site(change func(*musterv1.Deployment)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

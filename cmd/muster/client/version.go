@@ -53,7 +53,7 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) (err error) {
 		}
 	}
 	if err != nil {
-		// An unreachable server is not a failure, because the client version was printed.
+		// Report the error, but do not fail. The client version is useful even without a server.
 		fmt.Fprintln(o.env.Stderr, "server: "+cli.Explain(err))
 	}
 	return nil

@@ -66,10 +66,10 @@ type waitSpec struct {
 	forWhat string
 	// once is true if --timeout is 0. The command then checks the condition once and does not wait.
 	once bool
-	// gone is true for --for=delete, and created is true for --for=create. For any other value of the flag, the function met
-	// evaluates the condition.
+	// gone is true for --for=delete, and created is true for --for=create.
 	gone, created bool
-	met           condition
+	// met is the condition for all other values of --for.
+	met condition
 }
 
 // parse sets the fields of w from the value of --for.
@@ -194,11 +194,12 @@ type waitGroup struct {
 	query query
 	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
-	// pending contains the objects that do not meet the condition yet, each with its last known UID. The map failed contains the
-	// objects that can no longer meet the condition. The map seen contains the objects that the watch has reported.
+	// pending contains the objects that do not meet the condition yet. The value is the object's last known UID.
 	pending map[objectRef]string
-	failed  map[objectRef]error
-	seen    map[objectRef]bool
+	// failed contains the objects that can no longer meet the condition.
+	failed map[objectRef]error
+	// seen contains the objects that the watch has reported.
+	seen map[objectRef]bool
 }
 
 // waitGroups finds the objects that the arguments refer to, and returns one group per kind. The second result lists the objects
@@ -315,8 +316,7 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	return nil
 }
 
-// synced is called after the watch has sent its initial list. It handles the pending objects that were not in the list and
-// therefore do not exist.
+// synced is called after the watch has sent its initial list. A pending object that was not in the list is treated as nonexistent.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return

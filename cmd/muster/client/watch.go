@@ -72,7 +72,7 @@ func (w *watcher) handle(ch change) error {
 		w.known[id] = true
 	}
 	switch {
-	case !ok && !had: // an object that has just stopped matching is still printed once
+	case !ok && !had: // an object is printed one last time when it stops matching
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.item)
@@ -134,7 +134,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 				if synced {
-					if k == probeKind { // a missing probe may still exist, because a restarted coordinator learns about probes gradually
+					if k == probeKind { // do not report missing probes as deleted: a restarted coordinator may not know them yet
 						clear(missing)
 					}
 					for _, id := range slices.Sorted(maps.Keys(missing)) {
@@ -162,8 +162,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 		if isCode(err, codes.DeadlineExceeded) { // the deadline expired on the server before it expired here
 			return context.DeadlineExceeded
 		}
-		// A rejected watch fails immediately. If the watch stayed open for longer than maxBackoff, it was therefore working, even
-		// if it received no changes.
+		// A watch that stayed open this long was working, even if it received no changes. So reset the backoff.
 		if open > maxBackoff {
 			lastContact, pause = time.Now(), minBackoff
 		}

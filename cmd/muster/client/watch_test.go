@@ -14,8 +14,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// streamed returns an object type with fake watches. Each new watch sends the entries of the next stream and then breaks. When no
-// streams are left, new watches fail. An entry is an event such as "ADDED web uid-1", or a pause such as "QUIET 1h".
+// streamed returns an object type with fake watches. Each argument is the script for one watch, which sends the entries and then
+// breaks. Any further watch fails. An entry is an event such as "ADDED web uid-1", or a pause such as "QUIET 1h".
 func streamed(streams ...[]string) *objectType {
 	away := status.Error(codes.Unavailable, "the coordinator is away")
 	return &objectType{watchFunc: func(context.Context, *client, query, int64) (func() (change, error), error) {
@@ -45,7 +45,7 @@ func streamed(streams ...[]string) *objectType {
 	}}
 }
 
-// followed runs the function follow and returns the received events. It stops after the event that equals the argument last.
+// followed calls follow and collects the events, up to and including the given last event.
 func followed(t *testing.T, k *objectType, last string) (events []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

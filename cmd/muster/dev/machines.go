@@ -216,8 +216,8 @@ func (m *Machines) Boot(node string) error { return m.start(node, "") }
 // restartAfter is the minimum time between two starts of an agent.
 const restartAfter = 500 * time.Millisecond
 
-// RestartExited restarts agents that exited by themselves, as a service manager would. For example, an agent can exit right after
-// Boot if another process is temporarily using the agent's old port.
+// RestartExited acts like a service manager: it restarts agents that have exited unexpectedly. For example, an agent can exit
+// right after Boot because another process is temporarily using its port.
 func (m *Machines) RestartExited() error {
 	for node, a := range m.agents {
 		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {

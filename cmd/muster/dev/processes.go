@@ -26,8 +26,8 @@ type process struct {
 	argv  []string
 }
 
-// role is the function of a process on a node. Processes are killed in the order of their roles. A process therefore dies before
-// the processes that it monitors, and cannot react to their death.
+// role is the type of a process on a node. Processes are killed in the order of the constants below. Monitoring processes come
+// first, so that they cannot react when the others die.
 type role int
 
 const (
@@ -82,7 +82,7 @@ func readProcess(pid int) (process, bool) {
 // dirSet selects servers by their data directories.
 type dirSet struct {
 	contains func(dataDir string) bool
-	// roots are path prefixes. Every file in a selected data directory is below one of them.
+	// roots are directories that together contain all files of the selected servers.
 	roots []string
 }
 
@@ -98,8 +98,7 @@ func subdirsOf(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone if the command line does not mention a data directory in
-// the set c.
+// role classifies the process by its command line. It returns roleNone if the command line mentions none of the given data directories.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -126,8 +125,8 @@ func (p process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod reports whether the process belongs to a pod of one of the servers in c, according to its environment variables. This is
-// needed on nodes without namespaces, where container processes can detach from their supervisor.
+// inPod reports whether the process is part of a pod on one of the selected servers. It checks the environment variables.
+// Checking the parent is not enough: on a node without namespaces, a process can detach from its supervisor.
 func (p process) inPod(c dirSet) bool {
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
 	if err != nil {
@@ -232,8 +231,8 @@ func (p process) signal(s unix.Signal) error {
 
 const killTimeout = 10 * time.Second
 
-// kill sends SIGKILL to the processes that the function find returns. It repeats this until no process is left, and returns the
-// number of killed processes.
+// kill repeatedly lists processes with the callback and sends them SIGKILL, until the list is empty. It returns the number of
+// killed processes.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()

@@ -41,8 +41,8 @@ func (s *serverFlags) check() error {
 }
 
 // setRun sets cmd.RunE. The command reads its settings from the flags, the environment and the config file. It then validates the
-// shared settings and calls the function run. With --print-config, it only prints the settings. All flags of cmd must be declared
-// before setRun is called.
+// shared settings and runs the callback. With --print-config, it only prints the settings. Declare all flags before calling
+// setRun.
 func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.Context, *slog.Logger) error) {
 	settings := config.Add(cmd.Name(), cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

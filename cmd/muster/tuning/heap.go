@@ -64,8 +64,8 @@ func (h *Heap) BeginStartup(store int64) {
 	if err != nil || unix.Munmap(probe) != nil {
 		return
 	}
-	// Grow the heap's address space without touching its pages. The address range stays part of the heap after the next garbage
-	// collection. The built-in make function might zero the memory, so use a strings.Builder instead.
+	// Allocate a large buffer to grow the heap's address space. The heap keeps this range after the buffer is freed. Use a
+	// strings.Builder, because make() might zero the buffer and so touch every page.
 	var reserve strings.Builder
 	reserve.Grow(size)
 	reserve.WriteByte(0)
@@ -86,7 +86,7 @@ func hugePagesOnRequest() bool {
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// EndStartup ends the startup tuning. It stops the kernel from merging released heap memory into huge pages again.
+// EndStartup ends the startup tuning. It turns huge pages off again, because they would make freed heap memory resident.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
 	if h.size > 0 {

@@ -61,7 +61,7 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	before := resident(t)
 	const store = 64 << 20
 	h.BeginStartup(store)
-	if more := resident(t) - before; more > store && !testing.Short() { // race builds run with -short and use extra shadow memory
+	if more := resident(t) - before; more > store && !testing.Short() { // skipped in race builds (-short), which need more memory
 		t.Errorf("%d bytes more are resident", more)
 	}
 	if !hugePagesOnRequest() {

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// agentSlack is the timer slack of the agent's threads, which is how long the kernel may delay a timer. Millisecond precision
-	// is enough for all timers of the agent. Go's sysmon thread sleeps for only 20 µs at a time. With the default slack of 50 µs,
-	// its wakeups take a quarter of the agent's CPU time.
+	// agentSlack is how long the kernel may delay the agent's timers. The agent needs only millisecond precision. A large slack
+	// saves CPU time, because Go's sysmon thread wakes up less often. With the default of 50 µs, these wakeups take a quarter of
+	// the agent's CPU time.
 	agentSlack = time.Millisecond
 	// envSlack is the environment variable that passes the original timer slack, in nanoseconds, to the re-executed agent. Pods
 	// run with that original value.
@@ -22,8 +22,9 @@ const (
 
 // RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value.
 //
-// A new value does not affect other threads that already exist. RaiseTimerSlack therefore re-executes the program, and returns
-// only when the new program calls it again. If re-executing is impossible or unnecessary, it changes nothing and returns 0.
+// Threads inherit their slack when they are created, so RaiseTimerSlack must re-execute the program. The first call then never
+// returns, and the call in the new program returns the result. If re-executing is impossible or unnecessary, RaiseTimerSlack
+// changes nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
