@@ -36,7 +36,8 @@ type child struct {
 // startChild starts a child process. If the list of CPUs is not empty, the process may run only on those CPUs.
 func startChild(argv []string, cpus []int) (*child, error) {
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // the test's own programs
-	// A separate process group shields the child from Ctrl-C. The parent stops it and collects the partial results.
+	// Use a separate process group, so that Ctrl-C reaches only the parent. The parent then stops the child and collects the
+	// partial results.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = os.Environ()
 	if len(cpus) > 0 {
@@ -66,7 +67,7 @@ func (p *child) lowerPriority() error {
 	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, lowPriorityNice))
 }
 
-// lowPriorityNice is a nice value that gives a thread about a tenth of the normal CPU weight.
+// lowPriorityNice is the niceness (see nice(2)) of a low-priority child. It results in about a tenth of the normal CPU weight.
 const lowPriorityNice = 10
 
 // startOn starts cmd on the given CPUs. A new process inherits the CPU affinity of the thread that starts it, so startOn
@@ -117,7 +118,8 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// queryCounts requests the current counters from the child. The child must be a process that serves probe targets, or a peer process.
+// queryCounts requests the child's current counters. Only two kinds of children support this: the server of the probe targets,
+// and the programs in loadtest/peers.
 func (p *child) queryCounts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
 		err = p.receive(&counts)
@@ -147,9 +149,9 @@ func (p *child) stop() error {
 // exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
 func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
-// readJob runs in a child process and decodes the first line of its input. It returns a context that is canceled when the input
-// is closed. It also returns a channel that delivers the following lines. The channel buffers one line, and new lines are dropped
-// while it is full.
+// readJob decodes a child process's job from the first line of its input. The returned context is canceled when the input is
+// closed. The returned channel delivers all later lines. It buffers one line, and further lines are dropped while the buffer is
+// full.
 func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	if err := readLine(lines, into); err != nil {

@@ -112,7 +112,7 @@ func open(t *testing.T, page string) *renderedPage {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err = cmd.Run()
 	if cmd.Process != nil {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // remaining helper processes would still write to the directory
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // stop Chromium's helper processes from writing to the directory
 	}
 	for end := time.Now().Add(5 * time.Second); len(processesWith(t, dir)) > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -199,10 +199,11 @@ func (o *renderedPage) check(plots []string, meters int) error {
 type ink struct {
 	// outside is true if the region is empty or extends beyond the screenshot.
 	outside bool
-	// colours is the number of distinct colours. The share field is the fraction of pixels that are not white. The coloured field
-	// is the number of pixels that are neither white nor grey.
-	colours  int
-	share    float64
+	// colours is the number of distinct colours.
+	colours int
+	// share is the fraction of pixels that are not white.
+	share float64
+	// coloured is the number of pixels that are neither white nor grey.
 	coloured int
 }
 

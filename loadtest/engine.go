@@ -43,16 +43,15 @@ type engineJob struct {
 	// Period is 0 in a closed-loop test, which runs probes as fast as possible.
 	Period, Warmup, Duration time.Duration
 	Seed                     uint64
-	// Base is the address that the first probe connects to. If it is a loopback address, each further probe uses the next address.
-	//
-	// The probes form three groups, in this order. The first group connects to SlowPort, the second to FailingPort, and the third
-	// to Port. The fields Slow and Failing are the sizes of the first two groups.
+	// Base is the target address of the first probe. If it is a loopback address, each further probe uses the next address.
 	Base                        netip.Addr
 	Port, SlowPort, FailingPort int
-	Slow, Failing               int
-	// DataDir is the runtime's directory for exec probes. Supervisor is the command that starts a pod supervisor. It is used only
-	// if this build does not embed the supervisor binary.
-	DataDir    string
+	// Slow and Failing are the numbers of probes that connect to SlowPort and FailingPort. The slow probes come first, then
+	// the failing probes. All remaining probes connect to Port.
+	Slow, Failing int
+	// DataDir is the data directory of the container runtime that runs exec probes.
+	DataDir string
+	// Supervisor is the command that starts a pod supervisor. It is used only if this build does not embed the supervisor binary.
 	Supervisor []string
 	// Profile is an optional output file for a CPU profile of the measurement window.
 	Profile string
@@ -102,15 +101,15 @@ type engineRun struct {
 
 type quantiles struct{ P50, P99, Max float64 }
 
-// Point is the latency and the lag at one percentile, in ms.
+// Point is one percentile of the probe attempts' latency and lag, in ms. Lag is how late an attempt started.
 type Point struct {
 	Percentile float64 `json:"percentile"`
 	Latency    float64 `json:"latency_ms"`
 	Lag        float64 `json:"lag_ms"`
 }
 
-// RunEngine implements the child process that runs the prober. It reads its job from the reader, and writes measurements to the
-// writer. It returns when the job is complete or the reader is closed.
+// RunEngine implements the child process that runs the prober. Its input is an engineJob, and its output is a stream of
+// measurements. It returns when the job is complete or the input is closed.
 func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the pods
 	var j engineJob
@@ -145,7 +144,7 @@ type engine struct {
 	job     *engineJob
 	pods    *execPods
 	attempt func(context.Context, *probe.Request) probe.Result
-	// begin is passed to the prober as its Begin function. It may be nil.
+	// begin is the prober's Begin callback. It may be nil.
 	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
 	send  func(engineMessage) error
 }
@@ -174,8 +173,8 @@ func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
-				// Mark the probes as adopted, as after a restart of the agent. The prober then spreads their attempts evenly over
-				// the period immediately. For new pods, the spreading would take ten periods.
+				// Simulate an agent that has restarted and found its pods running. The prober then spreads the attempts evenly
+				// over the period from the start. With new pods, it would need ten periods to do so.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -270,7 +269,7 @@ func (e *engine) run(ctx context.Context) error {
 	if after := e.podCPU(context.WithoutCancel(ctx)); pods >= 0 && after >= 0 {
 		r.PodCPU = after - pods
 	}
-	if j.Period > 0 && whole { // wait for attempts that started inside the window
+	if j.Period > 0 && whole { // let the last attempts of the measurement window finish
 		sleep(ctx, probeTimeout)
 	}
 	if j.Period > 0 {
@@ -296,7 +295,7 @@ func (e *engine) podCPU(ctx context.Context) time.Duration {
 func (e *engine) fill(r *engineRun, t totals) {
 	r.Attempts, r.Failed, r.Missed, r.CommandCPU = t.attempts, t.failed, t.missed, t.commands
 	latency := t.latency
-	if e.job.Period == 0 { // in a closed loop, the expected interval between attempts is the mean latency
+	if e.job.Period == 0 { // without a period, attempts run back to back, so their expected interval is the mean latency
 		latency = correctOmission(latency, int64(latency.Mean()))
 	}
 	for _, q := range percentiles {

@@ -92,8 +92,7 @@ type metricsClient struct {
 	url    string
 }
 
-// newMetricsClient returns a client that reads the metrics of the given coordinator. It takes the port from the addresses that
-// GetStatus returned.
+// newMetricsClient returns a client for a coordinator's metrics. The map of addresses comes from GetStatus and provides the port.
 func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
@@ -192,8 +191,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	return f.send(fleetMessage{External: met})
 }
 
-// taintNodes taints each simulated node and then lets it accept pods. Until then, the node reports a capacity of 0. This ensures
-// that no real pod is placed on the node before the taint is set.
+// taintNodes taints each simulated node and then raises its capacity. The nodes start with a capacity of 0, so that they receive
+// no real pods before they are tainted.
 func (f *fleet) taintNodes(ctx context.Context) error {
 	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
 	return f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
@@ -247,7 +246,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 		return nil
 	})
-	if len(left) == 0 { // a session that was still opening may have registered its node after the deletion
+	if len(left) == 0 { // check again, because a late session may have registered a deleted node again
 		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
 	if len(left) > 0 {

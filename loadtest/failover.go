@@ -27,19 +27,20 @@ var LossKinds = []string{LossKill, LossHang, LossCut}
 
 // FailoverConfig configures a FailoverTest.
 type FailoverConfig struct {
-	// Agents is the number of nodes, MinFailoverAgents to MaxFailoverAgents.
+	// Agents is the number of nodes, from MinFailoverAgents to MaxFailoverAgents.
 	Agents int
-	// Pods is the number of pods per failover class, 1 to MaxFailoverPods. The default is Agents.
+	// Pods is the number of pods per failover class, from 1 to MaxFailoverPods. It defaults to the number of agents.
 	Pods int
-	// Rounds is the number of rounds per kind of fault, 1 to MaxFailoverRounds. Kinds is a subset of LossKinds, and defaults to
-	// all faults that the current user can inject.
+	// Rounds is the number of rounds per kind of fault, from 1 to MaxFailoverRounds.
 	Rounds int
-	Kinds  []string
+	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
+	Kinds []string
 	// Seed determines which nodes fail, and when.
 	Seed uint64
-	// Argv is a command that calls RunFailoverCluster. WriterArgv is the command that the pods run. It must call RunWriter.
+	// Argv is the command line of the cluster process, which must call RunFailoverCluster. WriterArgv is the command line of the
+	// pods, which must call RunWriter.
 	Argv, WriterArgv []string
-	// Discard removes everything that is left of the cluster in dir, and then the directory itself.
+	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
 	Discard func(ctx context.Context, dir string) error
 	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
 	TempDir string
@@ -84,9 +85,9 @@ func NewFailover(cfg FailoverConfig) (*FailoverTest, error) {
 	return t, t.cfg.check()
 }
 
-// Run runs the test and calls the progress callback at each step. If ctx is canceled, it returns the results of the completed
-// rounds. If no round was completed by then, it returns ErrNoData. After a failure, it returns the completed rounds together with
-// the error. The cluster is always removed, even if the calling process is killed.
+// Run runs the test, reports each step to the callback, and returns the results of the completed rounds. It also returns these
+// results after an error or a cancellation. If ctx is canceled before any round is complete, the error is ErrNoData. The cluster
+// is always removed, even if the calling process is killed.
 func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress)) (result *FailoverResult, err error) {
 	cfg := &t.cfg
 	machine := thisMachine()

@@ -26,16 +26,16 @@ import (
 )
 
 const (
-	// failoverLease is the lease TTL that an implementation of Machines must configure on the coordinator.
+	// failoverLease is the coordinator's lease TTL in a failover test. Every implementation of Machines must use this value.
 	failoverLease = 5 * time.Second
-	// readyTimeout is how long the test waits for all nodes and pods to become Ready. moveTimeout is how long it waits for the
-	// pods of a lost node to become Ready on other nodes.
+	// readyTimeout is how long the test waits for all nodes and pods to become Ready.
 	readyTimeout = 2 * time.Minute
-	moveTimeout  = time.Minute
-	// podBatchSize is the number of pods per class that start together.
+	// moveTimeout is how long the test waits for the pods of a lost node to become Ready on other nodes.
+	moveTimeout = time.Minute
+	// podBatchSize is how many pods of each failover class the test starts at a time.
 	podBatchSize = 5
-	// staleWriteWindow is how long the test waits after a node has recovered. If an old pod instance is still running there, it
-	// writes to its journal during this time.
+	// staleWriteWindow is how long the test waits after a node has recovered. The wait reveals any old pod instance that is still
+	// running there, because that instance writes to its journal.
 	staleWriteWindow = 500 * time.Millisecond
 	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
 	pollInterval = 10 * time.Millisecond
@@ -43,7 +43,7 @@ const (
 
 // Machines is a local cluster that supports fault injection. Its nodes are named node-1, node-2 and so on.
 type Machines interface {
-	// Start waits until all nodes are Ready and returns an admin connection. Stop closes the connection.
+	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The Stop method closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
 	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires simulated hosts.
 	Kill(ctx context.Context, node string, onFault func()) error
@@ -127,7 +127,7 @@ type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
-	// bound is the time at which the current epoch was first seen. readyAt is the time at which the pod became Ready in that epoch.
+	// bound is when the test first saw the pod's current binding. readyAt is when the pod became Ready with that binding.
 	bound, readyAt time.Duration
 	journal        journal
 }
@@ -143,11 +143,11 @@ type failover struct {
 	// pods is keyed by UID.
 	pods  map[string]*watchedPod
 	nodes map[string]*musterv1.Node
-	// lost is the name of the node that fails in this round. detectedAt is the time at which the API first showed that node as
-	// not Ready. It is 0 until then.
-	lost       string
+	// lost is the name of the node that fails in this round.
+	lost string
+	// detectedAt is when the API first showed the lost node as not Ready. It is 0 until then.
 	detectedAt time.Duration
-	// doubled is the total from earlier rounds of the cases in which two instances of a fenced pod ran at the same time.
+	// doubled counts how often two instances of a fenced pod ran at the same time. It covers only the earlier rounds.
 	doubled int
 }
 
@@ -215,7 +215,7 @@ func (f *failover) measure(ctx context.Context) error {
 
 // podSpec returns the spec that all pods of the test share.
 func (f *failover) podSpec() spec.PodSpec {
-	program := f.job.Writer[0] // mounted because it may be below /tmp, and pods have their own /tmp
+	program := f.job.Writer[0] // needs a mount: the program may be in the node's /tmp, which pods cannot see
 	return spec.PodSpec{
 		Containers: []spec.Container{{
 			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.journalDir()),
@@ -229,7 +229,7 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods creates pods until each failover class has n pods. The parameter "first" is the number of pods per class that already exist.
+// createPods increases the number of pods in each failover class to n. The second argument is the current number.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
@@ -318,8 +318,8 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 }
 
-// waitFor calls cond repeatedly, with f.mu held. The callback returns a description of what is still pending. waitFor stops when
-// that description is empty or cond returns an error. If the wait times out, the error includes the last description.
+// waitFor polls a condition with f.mu held. The callback returns "" if the condition is met, and otherwise describes what is
+// missing. An error from the callback ends the wait. After a timeout, the returned error includes the last description.
 func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
 	end := time.Now().Add(limit)
 	for {
@@ -377,7 +377,7 @@ func (f *failover) waitReady(ctx context.Context, pods int) error {
 	})
 }
 
-// pickVictim returns a random node that has pods. It prefers nodes with pods of both classes.
+// pickVictim returns a random node that has pods. It prefers nodes that have both fast and fenced pods.
 func (f *failover) pickVictim(r *rand.Rand) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Pods normally write to their journal at the slow interval, to save CPU. Pods on the failing node use the fast interval during
-// the round. If two instances of a pod run at the same time for less than one interval, the test may not notice.
+// These are the intervals at which a pod writes to its journal. The slow interval is the default, to save CPU. Pods on the
+// failing node use the fast interval. The test may miss an overlap of two instances if the overlap is shorter than the interval.
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
-	// fastSuffix is appended to a journal's path to name a marker file. The pod uses the fast interval while that file exists.
+	// fastSuffix is the suffix of a marker file. A pod writes every fastWriteInterval while the file JOURNAL.often exists.
 	fastSuffix = ".often"
 )
 
@@ -75,7 +75,7 @@ type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// began is a list of the first journal entry of each instance. The caller clears the list after reading it.
+	// began contains each instance's first journal entry. The caller clears the slice after reading it.
 	began []journalEntry
 }
 

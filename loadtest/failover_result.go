@@ -23,7 +23,7 @@ const (
 // machine, not the limits of muster.
 const overloadThreshold = 0.9
 
-// FailoverResult is the result of a failover test. Its JSON form always has the same keys.
+// FailoverResult is the result of a failover test. Its JSON encoding includes every field, even if the field is empty.
 type FailoverResult struct {
 	// Test is "failover".
 	Test    string  `json:"test"`

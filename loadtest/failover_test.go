@@ -17,8 +17,9 @@ func TestDetectsOverlappingInstances(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		lines []journalEntry
-		// The field "began" lists the expected instances. The field "double" is the expected number of overlapping instances.
-		began  []uint64
+		// began lists the instances that the detector must find.
+		began []uint64
+		// double is the expected number of overlapping instances.
 		double int
 	}{
 		{"empty", nil, nil, 0},

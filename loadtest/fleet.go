@@ -34,63 +34,69 @@ import (
 
 // fleetJob configures the process that runs the simulated agents.
 type fleetJob struct {
-	// Config is the path of an admin's client config. CoordinatorPID identifies the process to measure. If the test did not start
-	// the coordinator, External is set instead of these two fields.
-	Config         string
+	// Config is the path of an admin's client config.
+	Config string
+	// CoordinatorPID identifies the process to measure.
 	CoordinatorPID int
-	External       *clientconfig.Context
+	// External is set instead of Config and CoordinatorPID if the test did not start the coordinator.
+	External *clientconfig.Context
 	// Pods is the number of pods per agent. Probes is the number of probes per pod, from 1 to 3.
 	Agents, Pods, Probes     int
 	Period, Warmup, Duration time.Duration
-	// LeaseTTL is the coordinator's lease TTL, and Guard is the address of the fake guard. The guard runs in the parent process,
-	// so that busy agents don't delay it. Both fields are unset for an external coordinator.
+	// LeaseTTL is the coordinator's lease TTL. It is 0 for an external coordinator.
 	LeaseTTL time.Duration
-	Guard    string
-	Runs     int
-	Seed     uint64
+	// Guard is the address of the fake guard, or empty for an external coordinator. The guard runs in the parent
+	// process, so that busy agents cannot delay its answers.
+	Guard string
+	Runs  int
+	Seed  uint64
 	// Churn and Restart enable two optional phases, which run after the steady-state measurements. See fleet.churn and fleet.restart.
 	Churn, Restart bool
 }
 
-// fleetUpdate is a message that the agents' process receives during the restart phase. One of its fields is set. CoordinatorPID
-// is the PID of the new coordinator. Recovered means that a watcher has received all probe verdicts again.
+// fleetUpdate is a message to the process that runs the simulated agents. It is sent during the restart phase. Exactly one field is set.
 type fleetUpdate struct {
-	CoordinatorPID int  `json:",omitempty"`
-	Recovered      bool `json:",omitempty"`
+	// CoordinatorPID is the PID of the new coordinator.
+	CoordinatorPID int `json:",omitempty"`
+	// Recovered means that an API watch has received all probe verdicts again.
+	Recovered bool `json:",omitempty"`
 }
 
 // fleetMessage is one line of output from the agents' process. Exactly one field is set.
 type fleetMessage struct {
 	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External describes the external coordinator. If the test can't use that coordinator, Refused is set instead and contains
-	// the reason.
+	// External describes the external coordinator, if the test can use it.
 	External *ExternalCoordinator `json:",omitempty"`
-	Refused  string               `json:",omitempty"`
-	Sample   *IngestSample        `json:",omitempty"`
-	Run      *ingestRun           `json:",omitempty"`
-	// Churned and Restarted are the results of the churn and restart phases. If Kill is true, the parent process must kill and
-	// restart the coordinator.
-	Churned   *churnStats   `json:",omitempty"`
-	Kill      bool          `json:",omitempty"`
+	// Refused is the reason why the test cannot use the external coordinator.
+	Refused string        `json:",omitempty"`
+	Sample  *IngestSample `json:",omitempty"`
+	Run     *ingestRun    `json:",omitempty"`
+	// Churned is the result of the churn phase.
+	Churned *churnStats `json:",omitempty"`
+	// Kill means that the parent process must kill and restart the coordinator.
+	Kill bool `json:",omitempty"`
+	// Restarted is the result of the restart phase.
 	Restarted *restartStats `json:",omitempty"`
 }
 
 // IngestSample contains measurements of the coordinator for about one second.
 type IngestSample struct {
-	// Offered is the number of results that the agents produced. Seconds is the length of the sample. CPU (in seconds) and RSS
-	// are the coordinator's usage, or negative if unknown.
+	// Offered is the number of probe results that the agents produced. Seconds is the length of the sample. CPU is the
+	// coordinator's CPU time in seconds, or negative if unknown.
 	Offered, Seconds, CPU float64
-	RSS                   int64
-	WarmUp                bool
-	// Changes is the number of verdict changes that reached the watcher. WatcherP50 and WatcherMax are their latency in ms.
-	Changes                int64
+	// RSS is the coordinator's resident memory, or negative if unknown.
+	RSS    int64
+	WarmUp bool
+	// Changes is the number of probe verdict changes that the test received through its API watch.
+	Changes int64
+	// WatcherP50 and WatcherMax are the median and the maximum latency of the verdict changes, in ms.
 	WatcherP50, WatcherMax float64
-	// At is the time since the first sample, in seconds. Run is the number of the current measurement, starting at 1. It is 0
-	// outside the measuring phase.
+	// At is the time since the first sample, in seconds.
 	At    float64
 	Phase string
-	Run   int
+	// Run is the number of the current measurement, starting at 1. It is 0 outside the measuring phase.
+	Run int
 }
 
 // ingestRun contains the measurements of one run. CPU, RSS and Anon are negative if unknown.
@@ -98,7 +104,7 @@ type ingestRun struct {
 	Seconds           float64
 	Offered, Ingested int64
 	CPU               time.Duration
-	// CPUSeconds is the wall-clock duration of the interval that the CPU field covers.
+	// CPUSeconds is the wall-clock time over which the CPU field was measured. It is not a CPU time.
 	CPUSeconds float64
 	RSS, Anon  int64
 	// Writes is the number of writes to the store, measured as the increase of the store's revision.
@@ -112,9 +118,8 @@ type coordinatorJob struct {
 	LeaseTTL    time.Duration
 }
 
-// RunCoordinator implements the child process that runs the coordinator under test. It reads its job from the reader, and writes
-// one line to the writer when the coordinator is serving. When the reader is closed, it stops the coordinator and removes the
-// data directory.
+// RunCoordinator implements the child process that runs the coordinator under test. Its input is a coordinatorJob. It prints one
+// line as soon as the coordinator is serving. When the input is closed, it stops the coordinator and removes the data directory.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the directory
 	var j coordinatorJob
@@ -164,8 +169,8 @@ func pauseGC() (release func()) {
 	}
 }
 
-// RunAgents implements the child process that runs the simulated agents. It reads its job from the reader, and writes
-// measurements to the writer.
+// RunAgents implements the child process that runs the simulated agents. Its input is a fleetJob, and its output is a stream of
+// measurements.
 func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to clean up an external cluster
 	var j fleetJob
@@ -213,8 +218,7 @@ type fleet struct {
 	updates <-chan []byte
 	watcher *watcher
 	unwatch context.CancelFunc
-	// changing contains at most one probe per agent. The test repeatedly flips the verdicts of these probes. It does not simulate
-	// attempts for them.
+	// changing maps an agent to the probe whose verdict the test repeatedly changes. The test simulates no attempts for this probe.
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
@@ -228,11 +232,10 @@ type fleet struct {
 	label string
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
-	// metrics reads an external coordinator's metrics. It is nil if the metrics are unavailable.
-	//
-	// needsCleanup is set only after checkExternal has confirmed that the test's names are unused. This prevents cleanUp from
-	// deleting the objects of another test.
-	metrics      *metricsClient
+	// metrics is the client for an external coordinator's metrics. It is nil if they are unavailable.
+	metrics *metricsClient
+	// needsCleanup is set only after checkExternal has confirmed that the test's names are unused. This prevents
+	// cleanUp from deleting the objects of another test.
 	needsCleanup bool
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
@@ -244,7 +247,7 @@ type fleet struct {
 	cluster     musterv1.ClusterServiceClient
 }
 
-// run joins the agents, creates their pods, and runs all phases of the test.
+// run adds the agents to the cluster, creates their pods, and runs all phases of the test.
 func (f *fleet) run(ctx context.Context) error {
 	if err := f.dial(); err != nil {
 		return err
@@ -303,7 +306,7 @@ func (f *fleet) run(ctx context.Context) error {
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release := func() {}
-	if f.job.Churn { // a GC pause could cause store writes, and the fleet test expects none in the steady state
+	if f.job.Churn { // GC can delay lease renewals and so cause store writes, but the test expects no writes in this phase
 		release = pauseGC()
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
@@ -490,8 +493,8 @@ func (f *fleet) createPod(ctx context.Context, i int) error {
 	})
 }
 
-// uninterrupted sends a write request that cannot be canceled once it has started. A canceled request might still take effect
-// later, after the test has cleaned up. If ctx is already canceled, the request is not sent.
+// uninterrupted sends a write request and lets it finish, even if ctx is canceled during the call. This is needed because a
+// canceled write could still take effect after the test has cleaned up. If ctx is already canceled, the request is not sent.
 func uninterrupted(ctx context.Context, request func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -501,10 +504,10 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout is the timeout of the requests that cannot be canceled. See uninterrupted.
+// requestTimeout limits each request that the function uninterrupted sends.
 const requestTimeout = 30 * time.Second
 
-// assigned returns the number of pods on all agents.
+// assigned returns the total number of pods assigned to the agents.
 func (f *fleet) assigned() (n int) {
 	for _, a := range f.agents {
 		n += a.pods.count()

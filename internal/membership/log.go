@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// logWriter forwards memberlist's log to slog. It logs errors as warnings, and warnings at info level, because memberlist
-// recovers from its errors.
+// logWriter forwards memberlist's log to slog. memberlist recovers from its own errors, so logWriter lowers the levels: ERR
+// becomes Warn, and WARN becomes Info.
 //
 // Unauthenticated peers can trigger log lines. To prevent a flood, at most maxLines lines per minute are logged above debug
 // level. The first line of the next minute includes the number of suppressed lines.
@@ -44,7 +44,8 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	switch {
 	case strings.HasPrefix(text, "[ERR]"):
 		level = slog.LevelWarn
-		// These errors repeat on every probe while a member is down, and the state change is reported separately.
+		// While a member is down, memberlist repeats these errors on every ping. Log them at debug level, because the member's
+		// new state is reported separately.
 		for _, chatter := range []string{"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address"} {
 			if strings.Contains(text, chatter) {
 				level = slog.LevelDebug

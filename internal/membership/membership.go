@@ -38,14 +38,14 @@ const (
 	// minRejoin and maxRejoin are the shortest and the longest delay between two attempts to join the cluster. memberlist stops
 	// contacting a member that it has declared dead, so that member has to join again by itself.
 	minRejoin, maxRejoin = time.Second, 30 * time.Second
-	// maxSeeds is the maximum number of seed addresses that one attempt to join contacts. The seeds are chosen at random.
+	// maxSeeds limits how many seed addresses a member contacts each time it tries to join. The seeds are chosen at random.
 	maxSeeds = 5
 	// leaveTimeout is the timeout of each of the two broadcasts that a member sends during a graceful shutdown.
 	leaveTimeout = time.Second
-	// A member that died or left stays in the member list for the duration departedRetention. The list keeps at most maxDeparted
-	// such members.
+	// departedRetention is how long a member stays in the member list after it has died or left.
 	departedRetention = time.Hour
-	maxDeparted       = 10_000
+	// maxDeparted limits the number of departed members in the list.
+	maxDeparted = 10_000
 )
 
 // ErrNotMember means that there is no such member, or that it is not alive.
@@ -134,7 +134,7 @@ type Membership struct {
 	list    *memberlist.Memberlist
 	leaving bool
 	members map[string]Member
-	// largest is the highest number of entries that the members map has had. The prune method updates it before removing entries.
+	// largest is the peak size of the members map. It is updated just before entries are pruned.
 	largest int
 	// pending lists the members whose changes have not been passed to Deps.Changed yet, oldest first. Each member appears at most once.
 	pending  []string
@@ -279,10 +279,10 @@ func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the cluster through the seeds. It does so at startup and whenever no seed is alive.
+// keepJoined joins the cluster through the seeds, at startup and whenever no seed is alive.
 //
-// Even after a successful join, it keeps joining for about 30 s, with backoff. This is needed if this member has restarted at a
-// new address, because peers reject the new address until they have declared the old address dead.
+// After a successful join, it repeats the join for about 30 s, with backoff. The reason is that this member may have restarted at
+// a new address. Peers reject the new address until they have declared the old address dead.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause, saw := minRejoin, false
 	for {

@@ -44,8 +44,7 @@ type member struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	// Wait until memberlist's last probes have timed out. They could not time out later, because the fake clock stops when the
-	// test returns.
+	// Let memberlist's last pings time out before the test ends. After that, the fake clock stops, and they would wait forever.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
 	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
@@ -125,7 +124,7 @@ func (m *member) history(name string) []Change {
 	return of
 }
 
-// until calls the function ok repeatedly until ok returns true. It returns the time that has passed on the fake clock.
+// until polls a condition until it is true. It returns the elapsed time on the fake clock.
 func until(t *testing.T, within time.Duration, what string, ok func() bool) time.Duration {
 	t.Helper()
 	start := time.Now()

@@ -24,22 +24,24 @@ const (
 	maxPacket = 1 << 16
 	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the process is starved of CPU.
 	receiveBuffer = 2 << 20
-	// maxStreamBytes limits the total size of all incoming streams. The limit is needed because memberlist buffers a message
-	// before authenticating it, and allocates up to three times the length of the message. A list of 5,000 members takes at most
-	// 3.6 MB.
+	// maxStreamBytes limits the total size of all incoming streams. Without a limit, an unauthenticated peer could exhaust
+	// memory: memberlist allocates up to three times the size of a message before authenticating it. For comparison, a list of
+	// 5,000 members takes at most 3.6 MB.
 	maxStreamBytes = 12 << 20
 	// streamCost is the fixed overhead of a stream, in bytes.
 	streamCost = 16 << 10
-	// An incoming stream carries the sender's member list. The stream is limited to streamBase bytes, plus streamPerMember bytes
-	// for each known member. A new member knows few peers, but can still join a large cluster. It receives the list over an
-	// outgoing stream, and outgoing streams have no limit.
+	// An incoming stream carries the sender's member list. Its size is limited to streamBase bytes, plus streamPerMember bytes
+	// for each known member.
+	//
+	// The limit does not prevent a new member from joining a large cluster. The new member opens the stream itself, and outgoing
+	// streams have no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond
 )
 
 // Sockets are a TCP listener and a UDP socket on the same port. They can be bound before the Membership exists. The kernel queues
-// incoming traffic until then.
+// incoming traffic until the Membership reads it.
 type Sockets struct {
 	tcp *net.TCPListener
 	udp *net.UDPConn
@@ -173,7 +175,7 @@ func (s limitedStream) Read(b []byte) (int, error) { return s.limited.Read(b) }
 // waitToRetry logs err and sleeps for listenRetry. It returns false if the transport has been shut down.
 func (t *transport) waitToRetry(err error) bool {
 	if t.ctx.Err() == nil {
-		t.log.Printf("[ERR] network: %v", err) // logWriter parses the prefix and limits the rate
+		t.log.Printf("[ERR] network: %v", err) // logWriter takes the log level from the [ERR] prefix
 	}
 	return wake.Sleep(t.ctx, listenRetry)
 }

@@ -18,10 +18,11 @@ const (
 	pingInterval = 150 * time.Millisecond
 	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
 	resendInterval = 250 * time.Millisecond
-	// maxRequests limits the number of outgoing requests in flight. Requests above this limit fail with ErrBusy. maxChecks limits
-	// the number of checks that this member runs concurrently for other members. Incoming requests above this limit are dropped.
+	// maxRequests limits the outgoing requests in flight. Further requests fail with ErrBusy.
+	//
+	// maxChecks limits the incoming requests that are served concurrently. Further requests are dropped.
 	maxRequests, maxChecks = 256, 16
-	// maxCachedResults is the number of results that a witness caches to answer resent requests.
+	// maxCachedResults limits the size of a witness's cache. If a request arrives twice, the witness answers from the cache.
 	maxCachedResults = 256
 	// maxMessage limits a message, in bytes, so that it fits in one datagram.
 	maxMessage = 1024
@@ -67,9 +68,9 @@ type exchange struct {
 	mu sync.Mutex
 	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
 	waiting map[uint64]chan Reachability
-	// results caches the result of each incoming request. An entry is nil while its check is still running. The slice recent
-	// lists the keys of this map, oldest first.
-	results  map[requestKey]*Reachability
+	// results caches the result of each incoming request. An entry is nil while the check is still running.
+	results map[requestKey]*Reachability
+	// recent lists the keys of the results map, oldest first.
 	recent   []requestKey
 	checking int
 	inbox    chan message
@@ -150,7 +151,7 @@ func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	if len(a.waiting) >= maxRequests {
 		return 0, nil, ErrBusy
 	}
-	id := rand.Uint64() // a counter could repeat IDs that a witness cached before this process restarted
+	id := rand.Uint64() // not a counter: after a restart, it would repeat IDs that are still in a witness's cache
 	a.waiting[id] = make(chan Reachability, 1)
 	return id, a.waiting[id], nil
 }
@@ -227,9 +228,10 @@ func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
 	}
 }
 
-// begin decides how to handle an incoming request. If the result is cached, it returns that result. If it returns check == true,
-// the caller must run the check and then call finish. It returns nil and false if the same check is already running, or if
-// maxChecks checks are running.
+// begin decides how to handle an incoming request. It returns:
+//   - the result and false, if the result is cached;
+//   - nil and false, if the same check is already running or maxChecks is reached;
+//   - nil and true otherwise. The caller must then run the check and call finish.
 func (a *exchange) begin(msg message) (known *Reachability, check bool) {
 	q := requestKey{msg.From, msg.ID}
 	a.mu.Lock()

@@ -15,17 +15,17 @@ import (
 
 // mutant is a fault to inject into a source file.
 type mutant struct {
-	// rule is the rule of docs/probes.md that the fault violates, or "fence".
+	// rule is the number of the violated rule in docs/probes.md. It is "fence" for a fault in the fencing logic.
 	rule string
 	// The fault is a text substitution in a file. The original text must occur exactly once in that file.
 	file, original, replacement string
 }
 
-// suites selects, for each package, the tests that must detect a fault. The run field is a pattern for "go test -run" that
-// excludes slow tests. The rapid field is true if the package has property tests. Such tests need an extra flag so that they do
-// not write failure files.
+// suites maps each package to the tests that must detect its mutants.
 var suites = map[string]struct {
-	run   string
+	// run is a pattern for "go test -run". It excludes slow tests.
+	run string
+	// rapid is true if the package has property tests. They need a flag that stops them from writing failure files.
 	rapid bool
 }{
 	"agent/health": {rapid: true}, "agent/pod": {rapid: true}, "agent/prober": {}, "internal/spec": {rapid: true}, "internal/event": {},

@@ -89,10 +89,11 @@ var (
 	owner  = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
-// Compare compares the errors of Kubernetes, passed as wanted, with the errors of muster, passed as got. It returns the errors
-// that only Kubernetes reports, and the errors that only muster reports. It skips intended differences.
+// Compare takes the errors that Kubernetes and muster report for a pod, in that order. It returns two lists: the errors that only
+// Kubernetes reports, and the errors that only muster reports. It skips intended differences.
 //
-// If both systems reject a whole volume, or the whole source of an environment variable, the errors in its fields are not compared.
+// If both systems reject a volume, Compare ignores the errors in that volume's fields. The same applies to the source of an
+// environment variable.
 func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
 		got[i] = withKubernetesPath(got[i])
@@ -113,11 +114,10 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 			strings.HasSuffix(f.text, `Unsupported value: "": supported values: "Plaintext", "TLS"`):
 			return true // muster truncates long error lists, and treats an empty string as unset
 		case f.Kind == spec.NotFound, f.Kind == spec.Duplicate && volume.MatchString(f.Path):
-			// Kubernetes treats an invalid volume as undeclared.
+			// If a volume is invalid, Kubernetes also reports references to that volume as not found.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
-			// A missing request defaults to the limit. If the limit is invalid, Kubernetes therefore reports the error for the
-			// request too.
+			// Kubernetes copies the limit into a missing request. An invalid limit therefore causes a second error, for the request.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
 			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):

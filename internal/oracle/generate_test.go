@@ -13,14 +13,14 @@ import (
 // draw generates random pods in which most values are valid.
 type draw struct {
 	*rapid.T
-	// flaws is how many of every 1,000 generated values may be invalid.
+	// flaws is the probability, in thousandths, of picking a value that may be invalid.
 	flaws int
 }
 
 // chance returns true with the given probability.
 func (t draw) chance(percent int) bool { return t.upTo(100) < percent }
 
-// upTo returns a random number below n. It avoids rapid's integer ranges, which prefer small numbers.
+// upTo returns a random number below n. It does not use rapid.IntRange, which is biased toward small numbers.
 func (t draw) upTo(n int) int { return rapid.SampledFrom(numbers[:n]).Draw(t.T, "") }
 
 var numbers = func() (all [1000]int) {

@@ -48,8 +48,8 @@ type Measured struct {
 	LimitShare float64
 }
 
-// Pod checks all probes of a pod spec. The parameter "at" is the field path of the spec. The callback "measured" may be nil.
-// Otherwise it returns the observations of a probe in a running pod.
+// Pod checks all probes of s and returns the warnings. The first argument is the field path of s. The optional callback provides
+// measurements of a probe from a running pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -92,7 +92,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // Kubernetes' minimum timeout and period are both 1 s
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // accept 1 s for both, which is Kubernetes' minimum
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")
@@ -107,7 +107,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	}
 }
 
-// timeToFail returns how long a probe must fail until its verdict changes.
+// timeToFail returns the time that a failing probe needs to reach its failure threshold.
 func timeToFail(p *spec.Probe) time.Duration {
 	return time.Duration(max(p.FailureThreshold, 1)) * p.Period
 }

@@ -21,7 +21,6 @@ func command(words ...string) *spec.Probe {
 
 func sh(script string) *spec.Probe { return command("sh", "-c", script) }
 
-// with calls the given function to modify p, and then returns p.
 func with(p *spec.Probe, change func(*spec.Probe)) *spec.Probe { change(p); return p }
 
 func TestRules(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// queue is the capacity of an endpoint's two queues, one for incoming datagrams and one for incoming connections.
+// queue is the number of incoming datagrams that can wait at an endpoint. The same limit applies to incoming connections.
 const queue = 1024
 
 // Network connects endpoints. Create it with New inside the synctest bubble.
@@ -39,8 +39,8 @@ func New(delay time.Duration) *Network {
 	return &Network{delay: delay, endpoints: map[string]*Endpoint{}, streams: map[*stream]bool{}}
 }
 
-// Cut partitions the network. Two addresses a and b cannot communicate if the given function returns true for (a, b) or for (b,
-// a). Each call replaces the previous partition. Cut(nil) removes the partition.
+// Cut partitions the network. Two addresses cannot communicate if the callback returns true for them, in either order. Each call
+// replaces the previous partition. Cut(nil) removes the partition.
 func (n *Network) Cut(between func(a, b string) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

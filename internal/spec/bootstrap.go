@@ -2,5 +2,5 @@
 
 package spec
 
-// goverter loads this package without clone_gen.go, which normally declares this variable.
+// This variable is normally declared in clone_gen.go. The declaration here lets the package compile while goverter generates that file.
 var copier deepCopier

@@ -34,9 +34,9 @@ func capabilitySet(names []string) (set CapabilitySet) {
 	return set
 }
 
-// EffectiveCapabilities returns a container's capability bounding set. It starts with DefaultCapabilities. It first applies the
-// wildcard ALL, if either list contains it. It then adds the capabilities named in the add list, and finally removes the
-// capabilities named in the drop list.
+// EffectiveCapabilities returns a container's capability bounding set. The set starts as DefaultCapabilities and is changed in
+// three steps. First, the wildcard ALL is applied. Second, individual capabilities are added. Third, individual capabilities are
+// dropped.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	set := capabilitySet(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {

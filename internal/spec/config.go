@@ -199,8 +199,8 @@ type ResourceRef struct {
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is the number by which the request or limit is divided, in thousandths of a core or byte. The result is
-	// rounded up. A value of zero means 1000.
+	// DivisorMilli is the divisor for the request or limit. Its unit is a thousandth of a core or of a byte, and 0 means 1000.
+	// The quotient is rounded up.
 	DivisorMilli int64
 }
 
@@ -244,8 +244,8 @@ type FileSource struct {
 	Name string
 	// Optional allows the object, or a key listed in Items, to be missing.
 	Optional bool
-	// Items lists up to 1,000 files to create. If it is empty, each key of the ConfigMap or Secret becomes a file, and a downward
-	// API source provides no files.
+	// Items lists up to 1,000 files to create. For a ConfigMap or Secret, an empty list means one file per key. For the downward
+	// API, it means no files.
 	Items []FileItem
 }
 
@@ -294,7 +294,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if checkSubdomain(name) == "" { // skip invalid names, which Kubernetes allows in this field
+		if checkSubdomain(name) == "" { // Kubernetes allows invalid names in this field; skip them
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}
@@ -352,7 +352,7 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 	c.requiredSyntax(at+".key", r.Key, checkConfigKey)
 }
 
-// resourceRef validates a resourceFieldRef. The container name is optional if the reference is part of a container.
+// resourceRef validates a resourceFieldRef. The container name is optional in an environment variable, but required in a volume.
 func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
 	at += ".resourceFieldRef"
 	var validDivisors []int64

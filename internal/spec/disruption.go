@@ -32,8 +32,8 @@ type PodDisruptionBudgetStatus struct {
 	CurrentHealthy, DesiredHealthy, DisruptionsAllowed, ExpectedPods int32
 }
 
-// BudgetState is a record that makes the evictions under one budget happen one at a time. Every eviction rewrites this record, so
-// the transactions of two concurrent evictions conflict.
+// BudgetState is a stored record that prevents concurrent evictions from exceeding a PodDisruptionBudget. Every eviction rewrites
+// this record. If two evictions run concurrently, their transactions conflict.
 type BudgetState struct {
 	// UID identifies the budget.
 	UID string

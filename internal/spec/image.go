@@ -14,11 +14,11 @@ type PullPolicy string
 
 // The pull policies.
 const (
-	// PullAlways resolves the reference before every start of the container.
+	// PullAlways checks the registry for the image before every start of the container.
 	PullAlways PullPolicy = "Always"
 	// PullIfNotPresent pulls only if the node lacks the image.
 	PullIfNotPresent PullPolicy = "IfNotPresent"
-	// PullNever waits until the node has the image.
+	// PullNever never pulls the image. If the node lacks the image, the container waits.
 	PullNever PullPolicy = "Never"
 )
 
@@ -86,8 +86,8 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults clears the fields that are explicitly set to their default value. Older versions of muster did not store these
-// fields. Clearing them ensures that the objects from those versions still match their manifests and keep their template hashes.
+// clearDefaults clears some fields if they have their default value. Older versions of muster did not store these fields. If they
+// were stored now, applying an unchanged manifest after an upgrade would change the object and its template hash.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""

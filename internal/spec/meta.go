@@ -22,7 +22,8 @@ type Meta struct {
 	Owner *OwnerRef
 	// Generation starts at 1 and increases with every change to the spec.
 	Generation int64
-	// Revision is the highest store revision among the records that make up the object. It is never stored.
+	// Revision is the store revision of the object's latest change. If the object consists of several records, the highest
+	// revision is used. This field is never stored.
 	Revision int64
 }
 

@@ -38,13 +38,14 @@ type NodeInfo struct {
 	// NoSpaceFor lists the full references of images that recently could not be pulled because the disk was full. It has at most
 	// MaxNoSpaceFor entries.
 	NoSpaceFor []string
-	// PrivilegedPods allows pods to mount any host path and to use the privileges that PodSpec.Privilege detects.
+	// PrivilegedPods is true if the node accepts privileged pods (see PodSpec.Privilege) and lets pods mount any host path.
 	PrivilegedPods bool
 	// HostPathAllow lists the directory trees that pods may mount if PrivilegedPods is false.
 	HostPathAllow []string
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
-	// PodNet is the node's loopback network for pods, 127.77.NODE.0. It is empty if pods use the node's address.
+	// PodNet is the loopback subnet from which the node's pods get their addresses. It has the form 127.77.NODE.0. It is empty if
+	// pods use the node's address.
 	PodNet string
 	// Network is NetworkHostGW if the node is part of the cluster's flat pod network. Otherwise it is NetworkNone or empty.
 	Network string
@@ -60,11 +61,11 @@ type NodeInfo struct {
 
 // The values of NodeInfo.Images, which define how a node treats containers that have an image.
 const (
-	// ImagesRun pulls the image and runs the container in it.
+	// ImagesRun means that the node pulls the image and runs the container from it.
 	ImagesRun = "run"
-	// ImagesIgnore runs the container's command on the host.
+	// ImagesIgnore means that the node ignores the image and runs the container's command on the host.
 	ImagesIgnore = "ignore"
-	// ImagesRefuse keeps the pod off the node.
+	// ImagesRefuse means that the node does not accept pods that have an image.
 	ImagesRefuse = "refuse"
 )
 
@@ -87,12 +88,12 @@ type NodeImage struct {
 // half for the images of the node's own pods.
 const MaxStandbyImages = MaxNodeImages / 2
 
-// StandbyImage is an image that a node pulls in advance, in case a pod from another node fails over to it.
+// StandbyImage is an image that a node pulls in advance, to prepare for the failover of another node's pod.
 type StandbyImage struct {
 	// Name is the full reference.
 	Name string
-	// ImageID is the ID of the image that the pod is running. It is set only if the pull policy is Always, because the tag is
-	// then expected to point to different images over time.
+	// ImageID is the ID of the image that the pod is running. It is set only for the pull policy Always. With that policy, the
+	// name is not enough, because the tag may move to another image.
 	ImageID string
 	// PullSecrets are the pod's image pull secrets.
 	PullSecrets []ConfigKey
@@ -120,8 +121,8 @@ type NodeStatus struct {
 	PodsNotReady bool
 	// Member is the node's state in the gossip: alive, dead or left.
 	Member string
-	// Frozen is true if this node is one of the lost nodes that caused failover to be frozen (paused). A new leader restores the
-	// frozen state from this field.
+	// Frozen is true if failover is paused, and the loss of this node was one of the causes. A new leader reads this field to
+	// continue the pause.
 	Frozen bool
 }
 
@@ -141,7 +142,7 @@ type Binding struct {
 // CauseScheduled is the Cause of a pod's first binding.
 const CauseScheduled = "scheduled"
 
-// Stop is the record that requests an agent to stop a pod. The agent confirms with ReportedStatus.Stopped.
+// Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
 	// Reason appears in events. It is drain, delete, replace, move, taint or cannot-start.
@@ -162,13 +163,14 @@ type ReportedStatus struct {
 type LocalPod struct {
 	UID   string
 	Epoch int64
-	// Live means that the pod may keep running in this epoch. It is running, is not being stopped, and has not passed a fence deadline.
+	// Live means that the pod may keep running in this epoch. This requires that the pod is running, that it is not being
+	// stopped, and that its fence deadline (if any) has not passed.
 	Live bool
 	// Final means that the pod has finished. None of its containers is running or will restart.
 	Final bool
 }
 
-// LeaseState is the progress of sealing a node's lease.
+// LeaseState is the state of a node's lease: open, being sealed, or sealed. A sealed lease cannot be renewed.
 type LeaseState string
 
 // The states of a lease record.
@@ -190,13 +192,13 @@ type NodeLease struct {
 	Instance, Boot, Directory, Machine string
 	// TTL is how long the lease stays valid after an acknowledged renewal.
 	//
-	// After a coordinator has read this record, it may assume for a limited time that it is still the grantor. Certainty is the
-	// length of that time. Certainty is zero if there is only one active coordinator.
+	// Certainty is how long a coordinator may rely on the Grantor field after reading this record. It is zero if there is only
+	// one active coordinator.
 	TTL, Certainty time.Duration
 	// Remaining is how long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining time.Duration
-	// Quarantined means that new sessions of the node are rejected. This lasts until 5 s after the lease has expired, which gives
-	// the pods time to move.
+	// Quarantined means that the coordinator rejects new sessions from the node, so that the node's pods have time to move. The
+	// quarantine ends 5 s after the lease expires.
 	Quarantined bool
 }
 

@@ -68,8 +68,9 @@ func (t *Toleration) Tolerates(taint *Taint) bool {
 // Affinity constrains a pod's placement by node labels and by the location of other pods.
 type Affinity struct {
 	Node NodeAffinity `json:",omitzero"`
-	// The Pod field places this pod near matching pods. The PodAnti field keeps it away from matching pods.
-	Pod     PodAffinity `json:",omitzero"`
+	// Pod is Kubernetes' podAffinity. It places the pod near matching pods.
+	Pod PodAffinity `json:",omitzero"`
+	// PodAnti is Kubernetes' podAntiAffinity. It keeps the pod away from matching pods.
 	PodAnti PodAffinity `json:",omitzero"`
 }
 
@@ -165,10 +166,10 @@ type PodAffinity struct {
 type PodTerm struct {
 	// Selector selects pods by label. Nil matches no pods.
 	Selector *Selector
-	// AllNamespaces selects pods in every namespace, like an empty namespaceSelector in Kubernetes. If it is false, the term
-	// selects pods in the namespaces listed in Namespaces. An empty list means the pod's own namespace.
+	// AllNamespaces selects pods in every namespace, like an empty namespaceSelector in Kubernetes.
 	AllNamespaces bool
-	Namespaces    []string
+	// Namespaces is used if AllNamespaces is false. An empty list means the pod's own namespace.
+	Namespaces []string
 	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node without the label is in no domain.
 	TopologyKey string
 }
@@ -179,8 +180,8 @@ type WeightedPodTerm struct {
 	Term   PodTerm
 }
 
-// Matches reports whether the term selects a pod with the given namespace and labels. The parameter home is the namespace of the
-// pod that declares the term.
+// Matches reports whether the term selects a pod with the given namespace and labels. The first argument is the namespace in
+// which the term is declared.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:
@@ -209,8 +210,11 @@ type SpreadConstraint struct {
 	// MinDomains is the expected number of domains. If there are fewer domains, the skew is computed as if the emptiest domain
 	// had no pods. MinDomains must be at least 1, which is the default. It may be set only together with DoNotSchedule.
 	MinDomains *int32
-	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity, and defaults to Honor.
-	// NodeTaintsPolicy applies to nodes with taints that the pod does not tolerate, and defaults to Ignore.
+	// NodeAffinityPolicy defines whether a node counts toward the skew if it does not match the pod's node selector or node
+	// affinity. The default is Honor, which excludes the node.
+	//
+	// NodeTaintsPolicy defines the same for a node whose taints the pod does not tolerate. The default is Ignore, which includes
+	// the node.
 	NodeAffinityPolicy, NodeTaintsPolicy NodePolicy
 	// MatchLabelKeys restricts the count to pods that have the same values for these labels as the pod being placed.
 	MatchLabelKeys []string
@@ -225,8 +229,7 @@ const (
 	ScheduleAnyway WhenUnsatisfiable = "ScheduleAnyway"
 )
 
-// NodePolicy defines whether the computation of skew includes the nodes on which the pod cannot run. An empty value selects the
-// default, which depends on the field.
+// NodePolicy defines whether a SpreadConstraint counts the nodes on which the pod cannot run. See SpreadConstraint for the defaults.
 type NodePolicy string
 
 // PolicyHonor excludes the nodes on which the pod cannot run, and PolicyIgnore includes them.

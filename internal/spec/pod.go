@@ -11,8 +11,10 @@ import (
 const (
 	// AnnotationFailover chooses the failover class of a pod: fast, fenced or stay.
 	AnnotationFailover = "muster.dev/failover"
-	// AnnotationProbeOverride sets the durations of probes with a precision below one second. An example value is "web.liveness:
-	// period=200ms timeout=100ms". Semicolons separate the settings of different probes.
+	// AnnotationProbeOverride allows probe durations that are not whole seconds. Semicolons separate the settings of different
+	// probes. An example for one probe:
+	//
+	//	web.liveness: period=200ms timeout=100ms
 	AnnotationProbeOverride = "probe.muster.dev/override"
 )
 
@@ -125,7 +127,7 @@ type Container struct {
 	Mounts    []Mount
 	// Liveness, Readiness and Startup are nil if the container has no such probe.
 	Liveness, Readiness, Startup *Probe
-	// PostStart runs after an instance starts, and PreStop runs before it is sent the stop signal. Both may be nil.
+	// PostStart runs after the container starts. PreStop runs before the container receives the stop signal. Both may be nil.
 	PostStart, PreStop *Hook `json:",omitempty"`
 	// RestartPolicy, if set, overrides the pod's policy.
 	RestartPolicy RestartPolicy
@@ -155,8 +157,7 @@ func (c *Container) Probe(k ProbeKind) *Probe {
 type RestartRule struct {
 	// Action is ActionRestart or ActionRestartAll.
 	Action string
-	// In is true if the rule matches the codes in ExitCodes (operator In). It is false if the rule matches all other codes
-	// (operator NotIn).
+	// In selects the operator. If it is true, the exit code must be in ExitCodes. If it is false, the exit code must not be in that list.
 	In bool
 	// ExitCodes has at most 255 values.
 	ExitCodes []int32
@@ -194,7 +195,8 @@ type Port struct {
 // Resources contains a container's requests and limits. Placement counts the requests against the node's allocatable resources.
 type Resources struct {
 	Requests, Limits ResourceList
-	// EphemeralStorageLimit limits the logs and the writable layer, in bytes; 0 means no limit. A pod that exceeds it is evicted.
+	// EphemeralStorageLimit is the maximum size of the container's logs and writable layer, in bytes, or 0 for no limit. The pod
+	// is evicted if the limit is exceeded.
 	EphemeralStorageLimit int64 `json:",omitzero"`
 }
 
@@ -217,7 +219,7 @@ type Volume struct {
 
 // EmptyDir is a scratch directory that is removed when the pod leaves its node.
 type EmptyDir struct {
-	// Memory stores the directory in memory, where it counts against the pod's memory limit.
+	// Memory is true if the directory is kept in RAM. Its contents then count against the pod's memory limit.
 	Memory bool
 	// SizeLimit is the maximum size in bytes, or 0 for no limit. A pod that exceeds the limit is evicted.
 	SizeLimit int64
@@ -272,7 +274,7 @@ func (s *PodSpec) AllContainers() []*Container {
 	return all
 }
 
-// eachContainer calls f with every container and its field path. The parameter "at" is the field path of s.
+// eachContainer calls f with every container and its field path. The first argument is the field path of s.
 func (s *PodSpec) eachContainer(at string, f func(path string, c *Container)) {
 	for i := range s.InitContainers {
 		f(fmt.Sprintf("%s.initContainers[%d]", at, i), &s.InitContainers[i])

@@ -5,9 +5,8 @@ import (
 	"slices"
 )
 
-// DefaultCapabilities are the capabilities of a container that runs as user 0, unless the container drops them. A container that
-// runs as another user starts with only the capabilities that it adds by name. It can gain the other default capabilities by
-// executing privileged programs.
+// DefaultCapabilities are the capabilities that a root container has unless it drops them. A non-root container starts with only
+// the capabilities named in AddCapabilities. It can gain the other default capabilities by executing a privileged program.
 var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
@@ -15,8 +14,12 @@ var DefaultCapabilities = []string{
 
 // unprivilegedCapability is the only capability that pods may add on every node. The other default capabilities are unsafe even
 // for a non-root user, because containers can see the node's files, and sometimes its processes and network. For example, a
-// process can read /etc/shadow with DAC_OVERRIDE, become root with SETUID, and kill the agent with KILL. It can forge traffic
-// with NET_RAW, and audit records with AUDIT_WRITE.
+// process can:
+//   - read /etc/shadow with DAC_OVERRIDE;
+//   - become root with SETUID;
+//   - kill the agent with KILL;
+//   - forge traffic with NET_RAW;
+//   - forge audit records with AUDIT_WRITE.
 const unprivilegedCapability = "NET_BIND_SERVICE"
 
 // Privilege returns the path of the first field that makes the pod privileged, or "" if the pod is not privileged. A privileged
@@ -34,7 +37,7 @@ func (s *PodSpec) Privilege(runImages bool) string {
 	case s.HostIPC:
 		return "spec.hostIPC"
 	case runImages && !slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image == "" }):
-		// Every container runs in a user namespace, so the pod-level IDs are harmless.
+		// Every container runs in a user namespace, so user or group 0 in the pod's security context is harmless.
 	case isRoot(s.Security.RunAsUser):
 		return "spec.securityContext.runAsUser: 0"
 	case isRoot(s.Security.RunAsGroup):

@@ -96,7 +96,8 @@ type HTTPAction struct {
 	// Path is "/" by default.
 	Path    string
 	Headers []Header
-	// Protocol is HTTP2 for cleartext HTTP/2 with prior knowledge. The default, HTTP1, is stored as the empty string.
+	// Protocol is HTTP1 or HTTP2. HTTP2 means HTTP/2 without TLS and without an upgrade request (h2c). The default, HTTP1, is
+	// stored as the empty string.
 	Protocol string
 }
 
@@ -166,8 +167,8 @@ func (o Outcome) String() string {
 	return "unspecified"
 }
 
-// Result is success, failure or unknown. The type has two uses: it records how a single attempt is counted, and it is the state
-// of a probe after the thresholds have been applied.
+// Result is success, failure or unknown. It is used both for a single attempt (Attempt.Result) and for a probe's verdict
+// (ProbeState.Verdict).
 type Result uint8
 
 // The values of Result.

@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
-// AnnotationRestartLimit configures the restart limiter of a Deployment. Its value is "off", or any subset of "share=50%
-// window=60s min=3 release-after=10m".
+// AnnotationRestartLimit configures the restart limiter of a Deployment. Its value is "off" or a list of settings. Each setting
+// is optional. The defaults are:
+//
+//	share=50% window=60s min=3 release-after=10m
 const AnnotationRestartLimit = "muster.dev/restart-guard"
 
 // RestartLimit configures the restart limiter, which defers liveness restarts when too many pods of a Deployment fail together.
@@ -18,12 +20,12 @@ type RestartLimit struct {
 	// Share is the percentage of pods that may restart within Window. The resulting number of pods is rounded down. Share is
 	// between 1 and 99, and defaults to 50.
 	Share int
-	// Window is the period over which restarts are counted for the limit in Share. It is between 1 s and 1 h, and defaults to 1 min.
+	// Window is the period over which restarts are counted. It is between 1 s and 1 h, and defaults to 1 min.
 	Window time.Duration
 	// Min is the smallest replica count to which the limiter applies. It is 3 to 10000 and defaults to 3.
 	Min int32
-	// ReleaseAfter is how long restarts stay deferred. After this time, they proceed one at a time. It is between 1 s and 24 h,
-	// and defaults to 10 min.
+	// ReleaseAfter is how long restarts stay deferred. The restarts then proceed one by one. ReleaseAfter is between 1 s and 24
+	// h, and defaults to 10 min.
 	ReleaseAfter time.Duration
 }
 

@@ -88,8 +88,8 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 	return int32(min(max(0, share/100), math.MaxInt32))
 }
 
-// Bounds converts maxSurge and maxUnavailable to numbers of pods. A rolling update could not proceed if both numbers were 0. In
-// that case, Bounds allows one unavailable pod, as Kubernetes does.
+// Bounds converts maxSurge and maxUnavailable to numbers of pods. If both are 0 in a rolling update, Bounds allows one
+// unavailable pod, as Kubernetes does. This lets the update proceed.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0

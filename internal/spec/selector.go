@@ -21,8 +21,6 @@ func (s Selector) Matches(labels map[string]string) bool {
 	return true
 }
 
-// matches applies the operator to the value of a label. The last argument is false if the label is missing. An unknown operator
-// matches nothing.
 func (op SelectorOperator) matches(values []string, value string, exists bool) bool {
 	switch op {
 	case In:

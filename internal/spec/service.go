@@ -39,7 +39,7 @@ type Service struct {
 type ServiceSpec struct {
 	// Selector selects pods by label. If it is empty, users write the Endpoints themselves.
 	Selector map[string]string
-	// Ports is limited to 100 entries. A Service with a virtual address needs at least one.
+	// Ports has at most 100 entries. A Service with a virtual address needs at least one port.
 	Ports []ServicePort
 	// ClusterIP is the virtual IPv4 address, or None for a headless Service. If it is empty, the coordinator allocates an address.
 	ClusterIP string
@@ -93,8 +93,8 @@ type ServicePort struct {
 	NodePort int32
 }
 
-// Endpoints lists the addresses that receive the traffic of one Service. Endpoints are stored only if a user wrote them. For all
-// other Services, the package coordinator/endpoints computes them.
+// Endpoints lists the addresses that receive the traffic of one Service. Usually the package coordinator/endpoints computes this
+// object. It is stored only if a user created it.
 type Endpoints struct {
 	// Meta has the name, namespace and labels of the Service. Its revision is the highest revision among the records from which
 	// the endpoints were computed.
@@ -236,8 +236,8 @@ func (c *checker) serviceTraffic(s *ServiceSpec) {
 	}
 }
 
-// InheritAllocations copies the cluster IP and the node ports from the old version of a Service to the new version s, if s leaves
-// them unset. It returns an error if s changes the cluster IP. Ports are matched by name, as in Kubernetes.
+// InheritAllocations prepares the update of a Service. If the new version s omits the cluster IP or a node port, the value is
+// copied from the old version. Ports are matched by name, as in Kubernetes. Changing the cluster IP is an error.
 func InheritAllocations(old, s *Service) []FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
@@ -256,8 +256,7 @@ func InheritAllocations(old, s *Service) []FieldError {
 	return nil
 }
 
-// ValidateEndpoints validates Endpoints that a user wrote. The callback returns the field paths to use in errors about the
-// endpoint with index i.
+// ValidateEndpoints validates a user's Endpoints object. The callback returns the field paths of the i-th endpoint, for error messages.
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &e.Meta, true)
@@ -276,7 +275,7 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		if why := checkSubdomain(x.Node); x.Node != "" && why != "" {
 			c.add(at+".nodeName", Invalid, x.Node, why)
 		}
-		if ports != previous { // the addresses of a subset share their ports
+		if ports != previous { // all addresses in a subset have the same ports, so check the ports only once
 			c.endpointPorts(ports, x.Ports)
 		}
 		previous = ports
@@ -307,7 +306,7 @@ func (c *checker) protocol(at, protocol string) {
 	}
 }
 
-// PortOf resolves a Service's target port for this pod. It returns false if the pod lacks the named port.
+// PortOf returns the number of the pod's port that p targets. It returns false if the target is a name that the pod does not declare.
 func (s *PodSpec) PortOf(p *ServicePort) (int32, bool) {
 	if p.Target.Name == "" {
 		return p.Target.Number, true

@@ -8,7 +8,7 @@ import (
 // ServiceProxyReady is the value of NodeInfo.ServiceProxy on a node where virtual addresses work.
 const ServiceProxyReady = "ready"
 
-// ServiceUpdate notifies a node of changes to the cluster's Services. Receivers may keep its contents and must not modify them.
+// ServiceUpdate notifies a node of changes to the cluster's Services. A receiver may keep references to the data, but must not modify it.
 type ServiceUpdate struct {
 	// Full means that the update lists every Service. The first update of a session is full.
 	Full bool
@@ -21,7 +21,7 @@ type ServiceUpdate struct {
 
 // ServiceRoute contains the data that a node needs to resolve a Service's name and forward its traffic.
 type ServiceRoute struct {
-	// ClusterIP is the virtual IPv4 address. It is invalid for headless and ExternalName Services.
+	// ClusterIP is the virtual IPv4 address. It is the zero Addr for headless and ExternalName Services.
 	ClusterIP netip.Addr
 	// ExternalName is the host name that the Service is an alias for, or empty.
 	ExternalName string

@@ -19,7 +19,7 @@ type TerminationRecord struct {
 	Probe ProbeKind `json:",omitempty"`
 	// HookFailed is true if the postStart hook failed.
 	HookFailed bool `json:",omitempty"`
-	// Why contains the reason for which the agent stopped the instance. It is empty if the instance exited by itself.
+	// Why is the agent's reason for stopping the instance. It is empty if the instance exited by itself.
 	Why string `json:",omitempty"`
 	// Hint suggests a likely cause. It is usually empty.
 	Hint string `json:",omitempty"`

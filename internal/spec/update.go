@@ -68,12 +68,13 @@ var kubernetesNames = map[string]string{
 	"Selector.Labels":                 "matchLabels", "Selector.Expressions": "matchExpressions",
 }
 
-// settable lists the fields that an update may set if they are unset in the existing pod. Older versions of muster ignored these
-// fields in a manifest and printed a warning. Applying the same manifest again after an upgrade must still succeed. The new
-// values take effect when a container next starts.
+// settable lists the pod fields that an update may change from unset to set. The new values take effect when a container next starts.
+//
+// This exception exists because older versions of muster did not store these fields. Without it, applying an unchanged manifest
+// after an upgrade would fail.
 var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
-// pathOf appends the Kubernetes name of a field of t to a field path.
+// pathOf returns the Kubernetes path of a field in the struct type t. The first argument is the path of the struct.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, renamed := kubernetesNames[t.Name()+"."+field]
 	switch {
@@ -94,7 +95,7 @@ func (d *changes) add(path string) {
 	}
 }
 
-// files compares two Files volumes. Their Kubernetes paths depend on Kind, so kubernetesNames cannot describe them.
+// files compares two Files volumes. They need special handling, because their Kubernetes field paths depend on Files.Kind.
 func (d *changes) files(at string, old, f *Files) {
 	if old.Kind != f.Kind {
 		d.add(at + "." + f.Kind)

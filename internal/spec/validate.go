@@ -119,7 +119,7 @@ func (c *checker) warn(path, message string) {
 	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
 }
 
-// syntax validates a value with a function such as checkDNSLabel. If that function returns a reason, syntax records an error.
+// syntax records an error if the given function, such as checkDNSLabel, rejects the value.
 func (c *checker) syntax(at, value string, check func(string) string) {
 	if why := check(value); why != "" {
 		c.add(at, Invalid, value, why)
@@ -360,8 +360,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
 }
 
-// name checks that a name is a DNS-1123 label and is unique. The map "seen" contains the names used so far, and the new name is
-// added to it.
+// name checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
 func (c *checker) name(at, name string, seen map[string]bool) {
 	switch why := checkDNSLabel(name); {
 	case name == "":
@@ -466,9 +465,9 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 }
 
-// fieldPath validates a downward API reference. It accepts the paths in the list "supported", and references to a single label or
-// annotation. The list "others" contains paths that are valid only in another context. Those paths are reported as unsupported
-// instead of invalid.
+// fieldPath validates the downward API path p. It accepts the supported paths, and references to a single label or annotation.
+// The last argument lists paths that are valid elsewhere, but not in this field. Their error is "unsupported" instead of
+// "invalid".
 func (c *checker) fieldPath(at, p string, supported, others []string) {
 	if slices.Contains(supported, p) {
 		return
@@ -665,8 +664,8 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	}
 }
 
-// handlerCounter returns a function that the caller must call for each handler that is set. The function increments *n. For the
-// first handler, it returns true. For every further handler, it records an error and returns false.
+// handlerCounter helps to check that only one handler is set. Call the returned function for each non-nil handler. Every call
+// increments *n. The first call returns true, and later calls record an error and return false.
 func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++

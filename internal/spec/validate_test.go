@@ -27,7 +27,7 @@ func web() *spec.Pod {
 	}}
 }
 
-// probed returns a function that adds an exec probe to a pod. The given callback modifies the probe first.
+// probed returns a function that creates an exec probe, modifies it with the callback, and adds it to a pod.
 func probed(kind spec.ProbeKind, change func(*spec.Probe)) func(*spec.Pod) {
 	return func(p *spec.Pod) {
 		probe := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}

@@ -49,7 +49,7 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	results := make([]chan error, len(checks))
 	for i, c := range checks {
 		results[i] = make(chan error, 1)
-		go func() { results[i] <- c.run(ctx) }() // if the check hangs, Ready returns without it
+		go func() { results[i] <- c.run(ctx) }() // in a goroutine, so that a hung check cannot block Ready
 	}
 	ok = true
 	for i, c := range checks {

@@ -49,7 +49,7 @@ type HTTPSDeps struct {
 	Health  *Health
 	// Probes serves /metrics/probes. It is nil on a coordinator.
 	Probes http.Handler
-	// Agents serves /discovery/agents, for Prometheus' HTTP service discovery. It is nil on an agent.
+	// Agents serves the list of agents at /discovery/agents, for Prometheus' HTTP service discovery. Only coordinators set it.
 	Agents http.Handler
 	Log    *slog.Logger
 }
@@ -61,8 +61,7 @@ type HTTPS struct {
 	server *http.Server
 	// refused limits the rate of log lines about invalid bearer tokens.
 	refused LineLimiter
-	// scraperExpiry is the expiry time, in Unix seconds, of the client certificate that was used for the latest scrape. It is 0
-	// if that client sent no certificate.
+	// scraperExpiry is when the certificate of the latest scraper expires, in Unix seconds. It is 0 if that scraper sent no certificate.
 	scraperExpiry atomic.Int64
 }
 
@@ -100,7 +99,8 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	})
 }
 
-// trackScraper records when the client's certificate expires, so that Prometheus can alert before it loses access.
+// trackScraper records the expiry time of the client's certificate. Prometheus can then raise an alert before its own certificate
+// expires.
 func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		expiry := int64(0)
@@ -116,7 +116,7 @@ func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 func (h *HTTPS) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		// The certificate comes from the TLS config.
+		// ServeTLS needs no file names, because the TLS config provides the certificate.
 		limited := (&connlimit.Limit{Total: maxConns, Each: 1}).Listener(h.cfg.Listener)
 		if err := h.server.ServeTLS(limited, "", ""); !errors.Is(err, http.ErrServerClosed) {
 			return fmt.Errorf("https on %s: %w", h.cfg.Listener.Addr(), err)

@@ -55,7 +55,7 @@ const repeatInterval = time.Minute
 // zero value is ready to use. It is not safe for concurrent use.
 type Repeats struct{ logged map[string]time.Time }
 
-// Due reports whether to log a line with this text now.
+// Due reports whether the text may be logged now. After returning true, it returns false for the same text for one minute.
 func (r *Repeats) Due(text string) bool {
 	maps.DeleteFunc(r.logged, func(_ string, at time.Time) bool { return time.Since(at) >= repeatInterval })
 	if _, ok := r.logged[text]; ok {

@@ -41,9 +41,8 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
 }
 
-// textValues is a handler that converts values of custom types to strings, as the local log does. Without it, the OpenTelemetry
-// bridge would export values of named string and integer types as "unhandled". The bridge would also ignore the String methods of
-// pointers.
+// textValues is a handler that converts values of custom types to strings, as the local log does. OpenTelemetry's slog handler
+// cannot do this. It exports custom string and integer types as "unhandled", and ignores the String methods of pointers.
 type textValues struct{ slog.Handler }
 
 func (h textValues) Handle(ctx context.Context, r slog.Record) error {

@@ -14,7 +14,7 @@ import (
 // Help maps the Prometheus names of metrics to their help texts. Names that end in _total are counters, and all others are gauges.
 type Help map[string]string
 
-// Report records the current value of one series. labels are alternating names and values.
+// Report records the current value of one series. Labels are passed as pairs: name, value, name, value, and so on.
 type Report func(name string, value float64, labels ...string)
 
 // Observe registers metrics that are computed on demand. The callback is called for every scrape and every OTLP export, possibly

@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	// shutdownTimeout limits how long a stopping server flushes queued telemetry.
+	// shutdownTimeout limits the time for exporting queued telemetry during shutdown.
 	shutdownTimeout = 2 * time.Second
 	// warnInterval is the minimum time between two warnings about a failing collector.
 	warnInterval = 5 * time.Minute
@@ -62,7 +62,7 @@ func exportProtocol(signal string) (protocol string, err error) {
 			continue
 		}
 		endpoint = true
-		// The exporters would ignore an invalid endpoint and send to localhost.
+		// Validate the endpoint here. If it were invalid, the exporters would send to localhost instead of failing.
 		if u, err := url.Parse(text); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 			return "", fmt.Errorf("%s %q: want http://HOST:PORT or https://HOST:PORT", name, text)
 		}
@@ -174,8 +174,8 @@ type Traces struct {
 	shutdown func(context.Context) error
 }
 
-// NewTraces sets up tracing from the OpenTelemetry environment variables. Spans are dropped if the queue is full or their export
-// fails. NewTraces adds the metric muster_otlp_spans_dropped_total to m to count the dropped spans.
+// NewTraces configures tracing from the OpenTelemetry environment variables. A span is dropped if the queue is full or the export
+// fails. Dropped spans are counted in the metric muster_otlp_spans_dropped_total, which is registered in m.
 func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) (*Traces, error) {
 	t := &Traces{provider: noop.NewTracerProvider(), shutdown: func(context.Context) error { return nil }}
 	protocol, err := exportProtocol("TRACES")
@@ -230,14 +230,14 @@ func (t *Traces) Tracer(name string) trace.Tracer { return t.provider.Tracer(nam
 // Shutdown exports the queued spans until ctx is done, and drops the rest.
 func (t *Traces) Shutdown(ctx context.Context) error { return t.shutdown(ctx) }
 
-// Shutdown flushes and stops the given providers of logs, metrics or traces concurrently. It logs any failures. It returns within
-// shutdownTimeout, even if a collector hangs.
+// Shutdown flushes and stops providers of logs, metrics or traces. The providers are stopped concurrently, and failures are
+// logged. Shutdown returns within shutdownTimeout, even if a collector hangs.
 func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) error }) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	done := make(chan error, len(signals))
 	for _, s := range signals {
-		go func() { done <- s.Shutdown(ctx) }() // if the export hangs, the function returns without it
+		go func() { done <- s.Shutdown(ctx) }() // in a goroutine, so that a hung export cannot block the shutdown
 	}
 	for range signals {
 		select {
@@ -252,7 +252,8 @@ func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) 
 	}
 }
 
-// spanQueue enforces the queue limit and counts dropped spans. The SDK's batch processor would drop them silently.
+// spanQueue limits the number of queued spans and counts the dropped spans. The SDK's batch processor also has a limit, but drops
+// spans silently.
 type spanQueue struct {
 	sdktrace.SpanProcessor
 	size                   int64

@@ -23,7 +23,7 @@ type Text func(w io.Writer, openMetrics bool)
 // Handler serves only the metrics of t.
 func (t Text) Handler() http.Handler { return scrapeHandler(prometheus.NewRegistry(), t) }
 
-// scrapeHandler serves the metrics in the registry. If the Text function is not nil, the handler also serves its output.
+// scrapeHandler serves the metrics from the registry and from an optional Text function.
 func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 	compress, _ := gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed)) // fails only for invalid options
 	slots := semaphore.NewWeighted(maxScrapes)

@@ -16,9 +16,10 @@ const (
 	unhealthyInterval = time.Second
 )
 
-// NotifySystemd reports readiness to systemd, then keeps the text in "systemctl status" up to date until ctx is canceled. It
-// returns immediately if NOTIFY_SOCKET is unset, and logs only the first failure. A server may call it again after an internal
-// restart.
+// NotifySystemd reports readiness to systemd. It then updates the text in "systemctl status" until ctx is canceled. If
+// notifications fail, only the first error is logged.
+//
+// NotifySystemd returns immediately if NOTIFY_SOCKET is unset. A server that restarts within the same process may call it again.
 func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil
@@ -33,8 +34,8 @@ func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	return nil
 }
 
-// NotifySystemdWaiting reports to systemd that the server has started and is waiting, for example as a standby coordinator.
-// Without it, the start of the unit would time out.
+// NotifySystemdWaiting reports to systemd that the server has started and is waiting, for example as a standby coordinator. This
+// prevents the unit's start timeout from expiring.
 func NotifySystemdWaiting(what string, log *slog.Logger) {
 	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=waiting "+what); err != nil {
 		log.Warn("systemd not notified", "err", err)
@@ -61,7 +62,7 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 		}
 		select {
 		case <-ctx.Done():
-			send("STATUS=not serving") // do not send STOPPING=1, because systemd would then not allow an internal restart
+			send("STATUS=not serving") // not STOPPING=1, because the server may restart within this process
 			return
 		case <-time.After(wait):
 		}

@@ -49,7 +49,7 @@ func TestSystemdIsNotifiedOfStartChangesAndStop(t *testing.T) {
 
 func TestSystemdNotificationsNeedNotifySocket(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
-	if err := NotifySystemd(t.Context(), &Health{}, quiet); err != nil { // returns although the context is not canceled
+	if err := NotifySystemd(t.Context(), &Health{}, quiet); err != nil { // must return immediately
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "notify")

@@ -1,7 +1,7 @@
 // Package telemetry provides the logs, metrics, traces and health checks of agents and coordinators.
 //
-// Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves them to Prometheus, along with the
-// checks of [Health]. If the standard OpenTelemetry environment variables are set, all three signals are also exported by OTLP
+// Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves the metrics and the checks of
+// [Health]. If the standard OpenTelemetry environment variables are set, logs, metrics and traces are also exported by OTLP
 // (otlp.go, logs.go).
 package telemetry
 

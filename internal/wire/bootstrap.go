@@ -2,7 +2,8 @@
 
 package wire
 
-// goverter loads this package without convert_gen.go, which normally declares these variables.
+// These variables are normally declared in convert_gen.go. The declarations here let the package compile while goverter generates
+// that file.
 var (
 	enc encoder
 	dec decoder

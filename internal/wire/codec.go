@@ -20,7 +20,7 @@ type Record struct {
 	decode  func(data []byte) (any, error)
 }
 
-// NewRecord returns the Record of a family whose values have the type T and are stored as the message M.
+// NewRecord returns the Record for a store family, such as "pods". T is the Go type of the values, and M is their protobuf message.
 func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromProto func(M) (T, error)) Record {
 	return Record{
 		family: family,
@@ -74,7 +74,7 @@ type Codec struct {
 	Kinds []Record
 	// Secrets is used to encrypt and decrypt Secret objects. If it is nil, Encode returns an error for a Secret.
 	Secrets Sealer
-	// Specs is a cache through which decoded pods share memory if their specs are equal. It may be nil.
+	// Specs is an optional cache. It lets decoded pods with equal specs share memory.
 	Specs *SpecCache
 }
 
@@ -115,8 +115,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	return nil, fmt.Errorf("unknown family %q", family)
 }
 
-// Equal reports whether a and b have the same stored form. It does not support the object types in internal/kind, and always
-// returns false for them. To compare such objects, compare their protobuf messages.
+// Equal reports whether a and b encode to the same bytes. It supports only muster's internal records. For API objects, such as
+// pods, it always returns false; compare their protobuf messages instead.
 func Equal(a, b any) bool {
 	x, errA := Codec{}.Encode(a)
 	y, errB := Codec{}.Encode(b)

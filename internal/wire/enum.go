@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// These functions convert enum values to and from protobuf. Each call of enum must list the values from package spec in the order
-// of their numbers in the proto file. The first value has the number 1.
+// These functions convert enum values to and from protobuf. The order of the arguments must match the proto file: the first value
+// has the number 1, the second has the number 2, and so on.
 var (
 	encodeFailoverClass, decodeFailoverClass = enum[musterv1.FailoverClass](required, spec.Fast, spec.Fenced, spec.Stay)
 	encodeLeaseState, decodeLeaseState       = enum[musterv1.LeaseState](required, spec.LeaseOpen, spec.LeaseSealing, spec.LeaseSealed)
@@ -41,8 +41,8 @@ var (
 	encodeNodePolicy, decodeNodePolicy   = enum[musterv1.NodePolicy](optional, spec.PolicyHonor, spec.PolicyIgnore)
 )
 
-// These constants define how UNSPECIFIED is decoded. For an optional enum, it becomes the zero value, which package spec later
-// replaces with a default or rejects. For a required enum, UNSPECIFIED is an error.
+// These constants define how UNSPECIFIED is decoded. In a required enum, it is an error. In an optional enum, it becomes the zero
+// value. Package spec later applies a default or rejects the zero value.
 const optional, required = true, false
 
 type protoEnum interface {

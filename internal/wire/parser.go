@@ -73,7 +73,7 @@ func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) 
 	return v, p.err(pb)
 }
 
-// parseWith wraps a method of the generated decoder in a function that takes a message and returns a value and an error.
+// parseWith turns a method of the generated decoder into a FromProto function.
 func parseWith[M proto.Message, T any](convert func(*parser, M) T) func(M) (T, error) {
 	return func(pb M) (T, error) { return parse(pb, convert) }
 }

@@ -58,7 +58,7 @@ type Results struct {
 	Dropped uint64
 }
 
-// micros converts d to microseconds. It limits the result to the range from 0 to MaxUint32-1, so that plusOne can add 1 without overflow.
+// micros converts d to microseconds, clamped to [0, MaxUint32-1]. The upper bound prevents an overflow in plusOne.
 func micros(d time.Duration) uint32 {
 	return uint32(min(max(d.Microseconds(), 0), math.MaxUint32-1))
 }
@@ -81,8 +81,8 @@ func minusOne(v uint32) time.Duration {
 // ResultsToProto encodes a batch. The attempts are encoded in columns, with one list per field. Their Output and Instance fields
 // are not sent.
 //
-// The same attempt may appear in both Results and Changes, and the receiver recognizes it by its start time. Start times are
-// therefore truncated to microseconds in both lists.
+// An attempt may appear in both Results and Changes. The receiver detects the duplicate by comparing start times. To keep the
+// times equal, both lists truncate them to microseconds.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	pb := &agentv1.ResultBatch{Dropped: r.Dropped}
 	if n := len(r.Results); n > 0 {
@@ -126,7 +126,7 @@ type ReceivedResults struct {
 	base time.Time
 }
 
-// unpackedOutcome is a decoded entry of the column ResultBatch.outcome.
+// unpackedOutcome contains the two values that are packed into each entry of ResultBatch.outcome.
 type unpackedOutcome struct {
 	outcome spec.Outcome
 	result  spec.Result
@@ -148,7 +148,8 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	return &table
 })
 
-// Attempts yields each attempt with the number (handle) of its probe. The pointer is valid only until the next iteration.
+// Attempts iterates over the batch. It yields the probe's handle (see HandleAttempt) and the attempt. The *Attempt is valid only
+// until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb, table := r.pb, outcomeTable()

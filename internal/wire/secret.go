@@ -28,7 +28,7 @@ func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(p
 
 var errNoKey = errors.New("there is no key to decrypt it with")
 
-// Sealer encrypts and decrypts Secrets for the store. Open can decrypt data only if it is given the same path that was passed to Seal.
+// Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. Both calls must use the same path.
 type Sealer interface {
 	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
 	Open(path, keyID string, sealed []byte) ([]byte, error)

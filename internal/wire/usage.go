@@ -38,15 +38,15 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of a container. Handle identifies the container. It is the number that the session uses for
-// the container's liveness probe.
+// HandleUsage is the resource usage of a container. Sessions assign handles to probes, not to containers, so a container is
+// identified by the handle of its liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's usage in columns, with one list per field. The age parameter is the time that has passed
-// since the measurement. The usage of containers is taken from the last parameter, and u.Containers is ignored.
+// UsageBatchToProto encodes a node's usage in columns, with one list per field. The second argument is the time since the
+// measurement. The third argument is used instead of u.Containers.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{

@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/spec/spectest"
 )
 
-// kinds replaces kind.Records, which this package can't import.
+// kinds is a substitute for kind.Records, because this package cannot import internal/kind.
 var kinds = []Record{
 	NewRecord("pods", PodToProto, PodFromProto),
 	NewRecord("nodes", NodeToProto, NodeFromProto),

@@ -87,7 +87,7 @@ func (c *Collector) Spans() []Span {
 	return append([]Span(nil), c.spans...)
 }
 
-// Metric returns the resource attributes of the named metric, or nil if it was not received.
+// Metric returns the OpenTelemetry resource attributes of the named metric. It returns nil if the metric was not received.
 func (c *Collector) Metric(name string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
