@@ -34,7 +34,8 @@ type Programs struct {
 	Echo, TTY []string
 	// ExecFlood prints the letter x more than 100,000 times. ExecHang never exits.
 	ExecFlood, ExecHang []string
-	// Burn allocates 32 MiB and spins until SIGTERM. ExecBurn uses at least 100 ms of CPU time and exits with 0.
+	// Burn allocates 32 MiB and spins until SIGTERM, in a single process.
+	// ExecBurn uses at least 100 ms of CPU time and exits with 0.
 	Burn, ExecBurn []string
 }
 
@@ -58,7 +59,7 @@ var Shell = Programs{
 		`tty >/dev/null && echo yes || echo no`},
 	ExecFlood: []string{"/bin/sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x"},
 	ExecHang:  []string{"/bin/sh", "-c", "sleep 3600"},
-	Burn:      []string{"/bin/sh", "-c", "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do :; done"},
+	Burn:      []string{"/bin/sh", "-c", "x=x; for i in $(seq 25); do x=$x$x; done; while :; do :; done"},
 	ExecBurn:  []string{"/bin/sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"},
 }
 
