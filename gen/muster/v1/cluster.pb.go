@@ -29,7 +29,7 @@ type Role int32
 const (
 	// CreateToken treats this as NODE.
 	Role_ROLE_UNSPECIFIED Role = 0
-	// Acts as one node and reads that node's assignments.
+	// The role of an agent. It may act only for its own node, and read that node's assignments.
 	Role_ROLE_NODE Role = 1
 	// Reads everything but secrets.
 	Role_ROLE_VIEWER Role = 2
@@ -138,7 +138,7 @@ type GetStatusResponse struct {
 	Pods map[string]int32 `protobuf:"bytes,6,rep,name=pods,proto3" json:"pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Whether failover is frozen.
 	Frozen bool `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`
-	// Why failover is frozen. It is empty otherwise.
+	// Why failover is frozen. It is empty if failover is not frozen.
 	FrozenReason string `protobuf:"bytes,8,opt,name=frozen_reason,json=frozenReason,proto3" json:"frozen_reason,omitempty"`
 	// Whether the store accepts writes.
 	Writable bool `protobuf:"varint,9,opt,name=writable,proto3" json:"writable,omitempty"`

@@ -23,12 +23,12 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ConfigMap has values that pods read as environment variables or files. Pods keep the last values of a deleted ConfigMap.
+// ConfigMap contains values that pods read as environment variables or files. If it is deleted, pods keep its last values.
 type ConfigMap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// Text values. All keys and values, including binary_data, may have 512 KiB in total.
+	// Text values. The total size of all keys and values, including binary_data, is limited to 512 KiB.
 	Data map[string]string `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Binary values. Their keys must not appear in data.
 	BinaryData map[string][]byte `protobuf:"bytes,3,rep,name=binary_data,json=binaryData,proto3" json:"binary_data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -102,7 +102,7 @@ type Secret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// All keys and values may have 512 KiB in total.
+	// The confidential values. The total size of all keys and values is limited to 512 KiB.
 	Data map[string][]byte `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The Kubernetes type of the Secret, by default "Opaque". It can't be updated.
 	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`

@@ -1195,8 +1195,8 @@ type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// If true, the Deployment is created if it does not exist. This flag also makes an existing Deployment keep its
-	// replica count when the request does not set spec.replicas.
+	// If true, a missing Deployment is created. The flag has a second effect: if spec.replicas is unset, an existing
+	// Deployment keeps its replica count.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`

@@ -222,8 +222,8 @@ type PodDisruptionBudgetStatus struct {
 	DesiredHealthy int32 `protobuf:"varint,2,opt,name=desired_healthy,json=desiredHealthy,proto3" json:"desired_healthy,omitempty"`
 	// The number of healthy pods that may be evicted now.
 	DisruptionsAllowed int32 `protobuf:"varint,3,opt,name=disruptions_allowed,json=disruptionsAllowed,proto3" json:"disruptions_allowed,omitempty"`
-	// The desired replica counts of the selected workloads, plus the number of selected pods that have no owner. If
-	// min_available is an absolute number, this is the number of existing pods instead.
+	// The number of pods that should exist. It is the sum of the selected workloads' desired replicas and the selected
+	// pods without an owner. If min_available is an absolute number, the existing pods are counted instead.
 	ExpectedPods  int32 `protobuf:"varint,4,opt,name=expected_pods,json=expectedPods,proto3" json:"expected_pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

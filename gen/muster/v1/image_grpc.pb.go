@@ -37,7 +37,7 @@ const (
 type ImageServiceClient interface {
 	// Lists a node's images. Needs the viewer role.
 	ListImages(ctx context.Context, in *ListImagesRequest, opts ...grpc.CallOption) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the editor role.
+	// Pulls an image with the node's own credentials, and returns when the image is ready to run. Needs the editor role.
 	PullImage(ctx context.Context, in *PullImageRequest, opts ...grpc.CallOption) (*PullImageResponse, error)
 	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ImportImagesRequest, ImportImagesResponse], error)
@@ -109,7 +109,7 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, in *RemoveImageReq
 type ImageServiceServer interface {
 	// Lists a node's images. Needs the viewer role.
 	ListImages(context.Context, *ListImagesRequest) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when it is ready to run. Needs the editor role.
+	// Pulls an image with the node's own credentials, and returns when the image is ready to run. Needs the editor role.
 	PullImage(context.Context, *PullImageRequest) (*PullImageResponse, error)
 	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(grpc.ClientStreamingServer[ImportImagesRequest, ImportImagesResponse]) error

@@ -299,19 +299,20 @@ type NodeFacts struct {
 	Kernel string `protobuf:"bytes,17,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	// "host-gw" if the node is part of the cluster's flat pod network. Otherwise "none" or empty.
 	Network string `protobuf:"bytes,18,opt,name=network,proto3" json:"network,omitempty"`
-	// Whether the node allows privileged pods. Such pods may run as user or group 0, use host namespaces, have
-	// capabilities other than NET_BIND_SERVICE, and mount any host path.
+	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces, have capabilities
+	// other than NET_BIND_SERVICE, and mount any host path.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
 	// Up to 256 directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
 	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
-	// Why the node can't run images, and how to fix that. It is empty if images work or --images disables them.
+	// Why the node can't run images, and how to fix that. It is empty if the node can run images, or if they are turned
+	// off with the --images flag.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
-	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If there are more, the
-	// images that pods need have priority.
+	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If it must be shortened,
+	// images that no pod needs are dropped first.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
-	// The full references of up to 16 images that recently could not be pulled because the disk was full.
+	// The full references of up to 16 images whose pull failed recently because the disk was full.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
 	// The value is "ready" if the virtual addresses and node ports of Services work on the node. Otherwise it explains
 	// why they do not work. Older agents leave it empty.
@@ -593,7 +594,7 @@ type NodeStatus struct {
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
 	// The node's state according to the gossip protocol: "alive", "dead" or "left". It is empty if unknown.
 	Member string `protobuf:"bytes,5,opt,name=member,proto3" json:"member,omitempty"`
-	// Whether this node is among the lost nodes that caused failover to be frozen.
+	// Whether failover is frozen because of a group of lost nodes that includes this node.
 	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1230,8 +1231,8 @@ type NodeLease struct {
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
 	// How long the lease stays valid after an acknowledged renewal, from 3s to 10min.
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// After a coordinator reads this record, it may assume for this long that it is still the owner of the lease. The
-	// value is 0 if there is only one active coordinator.
+	// How long a coordinator may assume that it still owns the lease, counted from when it read this record. The value is
+	// 0 if there is only one active coordinator.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
 	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`

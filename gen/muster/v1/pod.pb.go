@@ -889,11 +889,11 @@ type PodSecurity struct {
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
 	// A group ID from 0 to 2147483647. It defaults to the user's primary group.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
-	// Refuses to start a container as user 0. Default false.
+	// If true, containers are not allowed to start as root (UID 0). The default is false.
 	RunAsNonRoot bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
 	// Up to 64 supplemental groups for the pod's processes.
 	SupplementalGroups []int64 `protobuf:"varint,4,rep,packed,name=supplemental_groups,json=supplementalGroups,proto3" json:"supplemental_groups,omitempty"`
-	// An optional group ID that owns the emptyDir volumes and is added to the supplemental groups.
+	// An optional group ID. This group owns the emptyDir volumes, and is added to the pod's supplemental groups.
 	FsGroup *int64 `protobuf:"varint,5,opt,name=fs_group,json=fsGroup,proto3,oneof" json:"fs_group,omitempty"`
 	// The seccomp profile: "Unconfined" (default) or "RuntimeDefault".
 	Seccomp       string `protobuf:"bytes,6,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
@@ -980,7 +980,7 @@ type ContainerSecurity struct {
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
 	// A group id, 0 to 2147483647. It defaults to the pod's setting.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
-	// Refuses to start as user 0. It defaults to the pod's setting.
+	// If true, the container is not allowed to start as root (UID 0). It defaults to the pod's setting.
 	RunAsNonRoot *bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3,oneof" json:"run_as_non_root,omitempty"`
 	// Up to 64 capabilities to add. Each entry is either "ALL" or a capability name without the prefix CAP_.
 	AddCapabilities []string `protobuf:"bytes,4,rep,name=add_capabilities,json=addCapabilities,proto3" json:"add_capabilities,omitempty"`
@@ -1114,7 +1114,7 @@ type Container struct {
 	Startup *Probe `protobuf:"bytes,13,opt,name=startup,proto3" json:"startup,omitempty"`
 	// If set, overrides the pod's restart policy.
 	RestartPolicy RestartPolicy `protobuf:"varint,14,opt,name=restart_policy,json=restartPolicy,proto3,enum=muster.v1.RestartPolicy" json:"restart_policy,omitempty"`
-	// Up to 20 rules that take precedence over restart_policy. They require restart_policy to be set.
+	// Up to 20 rules that take precedence over restart_policy. If there are any rules, restart_policy must be set.
 	RestartRules []*RestartRule `protobuf:"bytes,15,rep,name=restart_rules,json=restartRules,proto3" json:"restart_rules,omitempty"`
 	// The container's security context.
 	Security *ContainerSecurity `protobuf:"bytes,16,opt,name=security,proto3" json:"security,omitempty"`
@@ -1473,8 +1473,8 @@ type ResourceReference struct {
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// "limits.cpu", "limits.memory", "requests.cpu" or "requests.memory".
 	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
-	// The number by which the request or limit is divided, in thousandths of a core or byte. The result is rounded up.
-	// The default is 1000, which gives whole cores or bytes.
+	// The unit in which the request or limit is expressed, in thousandths of a core or byte. The value is rounded up to
+	// whole units. The default is 1000, which means one core or one byte.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3484,8 +3484,7 @@ func (x *CreatePodRequest) GetValidateOnly() bool {
 // CreatePodResponse is the response of CreatePod.
 type CreatePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The stored pod. If validate_only was set, this is the pod that would have been stored. It then names the node that
-	// would be chosen now.
+	// The stored pod. With validate_only, nothing is stored, and this is a preview that includes the node that would be chosen.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// Warnings, each starting with a field path. If the pod currently fits on no node, a final warning without a path
 	// explains why.
@@ -3920,7 +3919,7 @@ type ReadPodLogsRequest struct {
 	Follow bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
 	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,6,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// If set, only lines that are at most this old are returned.
+	// If set, lines older than this duration are left out.
 	Since *durationpb.Duration `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
 	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,8,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
@@ -4063,7 +4062,7 @@ func (x *ReadPodLogsResponse) GetData() []byte {
 // TerminalSize is the size of a terminal.
 type TerminalSize struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Characters in a line; at most 65,535.
+	// The terminal's width in characters, at most 65,535.
 	Columns uint32 `protobuf:"varint,1,opt,name=columns,proto3" json:"columns,omitempty"`
 	// Lines; at most 65,535.
 	Rows          uint32 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -4466,10 +4465,10 @@ type EvictPodRequest struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object must have this UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// If set, the pod must be bound to this node. Otherwise the call fails with Aborted (REVISION_CONFLICT).
+	// If set, the call fails with Aborted (REVISION_CONFLICT) unless the pod is bound to this node.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// If set, overrides the grace period when the eviction deletes the pod. It does not apply to a pod without a
-	// workload, because such a pod is moved instead.
+	// If set, overrides the grace period when the eviction deletes the pod. It does not apply to a pod without an owner,
+	// because such a pod is moved instead.
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
 	// If true, the call only reports the action that it would take.
 	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -4999,7 +4998,7 @@ type PodStory struct {
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
 	// Up to 64 steps, in chronological order.
 	Steps []*StoryStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Caveats to show to the user, for example that the agent was unreachable.
+	// Notes for the user about the limits of the diagnosis, for example that the agent was unreachable.
 	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
 	// Whether the diagnosis includes data from the pod's agent.
 	FromAgent bool `protobuf:"varint,7,opt,name=from_agent,json=fromAgent,proto3" json:"from_agent,omitempty"`
@@ -5107,7 +5106,8 @@ func (x *PodStory) GetSince() *timestamppb.Timestamp {
 // StoryStep is an entry in the timeline of a diagnosis.
 type StoryStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the step happened. It is unset if unknown. Steps of containers and probes use the node's clock.
+	// When the step happened, or unset if unknown. If the step concerns a container or probe, the time comes from the
+	// node's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The category of the step.
 	Kind StoryStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.StoryStepKind" json:"kind,omitempty"`

@@ -223,7 +223,7 @@ type Probe struct {
 	Timeout *durationpb.Duration `protobuf:"bytes,7,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	// The number of consecutive successes needed to pass. The minimum and default is 1. It must be 1 for liveness and startup.
 	SuccessThreshold int32 `protobuf:"varint,8,opt,name=success_threshold,json=successThreshold,proto3" json:"success_threshold,omitempty"`
-	// The number of consecutive failures needed to fail. The minimum is 1 and the default is 3.
+	// The number of consecutive failed attempts after which the probe fails. The minimum is 1 and the default is 3.
 	FailureThreshold int32 `protobuf:"varint,9,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	// If set, overrides the pod's grace period when this probe kills the container. It must be positive. Readiness probes
 	// must not set it.
@@ -1522,7 +1522,7 @@ type WatchProbeResultsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 256 attempts, in order of completion.
 	Results []*ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// The number of attempts that were dropped before these because the client was too slow.
+	// The number of attempts that were dropped just before this batch, because the client was too slow.
 	Dropped uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// Why the watch ended. It is set only in the last message.
 	Ended         string `protobuf:"bytes,3,opt,name=ended,proto3" json:"ended,omitempty"`

@@ -34,7 +34,7 @@ type Binding struct {
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// "scheduled", or the ID of the failover that moved the pod to this node.
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The ID of the agent's data directory when the pod was bound.
+	// The ID that the agent's data directory had when the pod was bound.
 	Instance string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The UID of the pod's owner. It is empty for a bare pod.
 	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
@@ -114,7 +114,7 @@ func (x *Binding) GetOwner() string {
 	return ""
 }
 
-// Stop is the record that requests an agent to stop a pod. The agent confirms with HeldStatus.stopped.
+// Stop is a stored request to stop a pod. The pod's agent confirms it by setting HeldStatus.stopped.
 type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
@@ -523,7 +523,7 @@ type FailoverPhases struct {
 	Detect *durationpb.Duration `protobuf:"bytes,1,opt,name=detect,proto3" json:"detect,omitempty"`
 	// The time until the leader reached its verdict.
 	Confirm *durationpb.Duration `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
-	// The time until the old instance was guaranteed to be dead. It is 0 for fast pods.
+	// The time until the old instance was guaranteed to be dead. It is 0 for the failover class "fast".
 	Fence *durationpb.Duration `protobuf:"bytes,3,opt,name=fence,proto3" json:"fence,omitempty"`
 	// The time until the new binding was written.
 	Place *durationpb.Duration `protobuf:"bytes,4,opt,name=place,proto3" json:"place,omitempty"`

@@ -94,8 +94,8 @@ type ServiceSpec struct {
 	ExternalName string `protobuf:"bytes,6,opt,name=external_name,json=externalName,proto3" json:"external_name,omitempty"`
 	// "None" (default) or "ClientIP".
 	SessionAffinity string `protobuf:"bytes,7,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
-	// How many seconds an idle client keeps its endpoint if session_affinity is "ClientIP". The range is 1 to 86400, and
-	// the default is 10800.
+	// How long an idle client stays assigned to the same endpoint, in seconds. It applies if session_affinity is
+	// "ClientIP". The range is 1 to 86400, and the default is 10800.
 	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
 	// "Cluster" (default) or "Local". With "Local", the cluster IP forwards only to endpoints on the client's node.
 	InternalTrafficPolicy string `protobuf:"bytes,9,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3" json:"internal_traffic_policy,omitempty"`

@@ -514,7 +514,7 @@ type Holding struct {
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Whether the pod may keep running in this epoch. This is true if the pod is running, is not being stopped, and has
-	// not passed its fence deadline.
+	// not reached the deadline at which the fence kills it.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// Whether the pod has finished. None of its containers is running or will restart.
 	Final         bool `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
@@ -589,7 +589,7 @@ type Hello struct {
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// The session number. It must be higher than all earlier session numbers that were sent with the same instance ID.
+	// The session number. For the same value of the field "instance", it must increase with each new session.
 	Session int64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
@@ -778,9 +778,9 @@ type ResultBatch struct {
 	StartUs []uint64 `protobuf:"varint,4,rep,packed,name=start_us,json=startUs,proto3" json:"start_us,omitempty"`
 	// Wall time, in microseconds.
 	DurationUs []uint32 `protobuf:"varint,5,rep,packed,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
-	// The CPU time in microseconds. One is added to the value, so that 0 can mean "not measured".
+	// The CPU time in microseconds, plus 1. The value 0 means "not measured".
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
-	// How late the attempt started, in microseconds. One is added to the value, so that 0 can mean "not measured".
+	// How late the attempt started, in microseconds, plus 1. The value 0 means "not measured".
 	LagUs []uint32 `protobuf:"varint,7,rep,packed,name=lag_us,json=lagUs,proto3" json:"lag_us,omitempty"`
 	// The verdicts that have changed. At the start of a session, all verdicts are sent.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -1034,12 +1034,12 @@ type UsageBatch struct {
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// Identifies a container by the number of its liveness probe (see Assignment.first_probe_handle). Every container has
-	// this number, even if it has no liveness probe.
+	// Identifies the container. The value is the handle of its liveness probe (see Assignment.first_probe_handle). That
+	// handle is reserved even if the container has no liveness probe.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
-	// The CPU usage in millionths of a core. One is added to the value, so that 0 can mean "unknown".
+	// The CPU usage in millionths of a core, plus 1. The value 0 means "unknown".
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
-	// The memory working set in bytes. One is added to the value, so that 0 can mean "unknown".
+	// The memory working set in bytes, plus 1. The value 0 means "unknown".
 	MemoryBytes []uint64 `protobuf:"varint,8,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The delays of probe attempts since the previous batch.
 	Probes        *v1.ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
@@ -1143,7 +1143,7 @@ func (x *UsageBatch) GetProbes() *v1.ProbeLateness {
 // Bye announces a graceful shutdown of the agent. Its pods keep running.
 type Bye struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time within which the agent expects to be back: by default 30s, at most 10min. Zero means that it will not return.
+	// How long the agent expects its restart to take: by default 30s, at most 10min. Zero means that the agent will not restart.
 	Restart       *durationpb.Duration `protobuf:"bytes,1,opt,name=restart,proto3" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1392,8 +1392,8 @@ func (*ConnectResponse_RestartGuards) isConnectResponse_Message() {}
 
 func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 
-// StandbyImages lists all images that a node keeps in case pods from other nodes fail over to it. The list is empty at
-// the start of a session.
+// StandbyImages lists all images that a node must pull in advance, to prepare for failovers from other nodes. The list
+// is empty at the start of a session.
 type StandbyImages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The images, limited to 64 distinct names and 1 MiB in total.
@@ -1444,8 +1444,8 @@ type StandbyImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The full image reference.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The pod's imageID, if its imagePullPolicy is Always. If the node's stored image has a different ID, the node pulls
-	// the image once more.
+	// The imageID that the pod reports. It is set only if imagePullPolicy is Always. If the standby node has stored the
+	// image with a different ID, it pulls the image again.
 	ImageId string `protobuf:"bytes,2,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// The contents of the pod's pull secrets.
 	DockerConfigs [][]byte `protobuf:"bytes,3,rep,name=docker_configs,json=dockerConfigs,proto3" json:"docker_configs,omitempty"`
@@ -1527,7 +1527,8 @@ type Welcome struct {
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
 	// If true, the agent may send NodeFacts again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
-	// Whether the coordinator supports nodes that run images. Older coordinators treat them as nodes that refuse images.
+	// Whether the coordinator supports container images. An older coordinator treats a node with the image mode "run" as
+	// if the mode were "refuse".
 	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1653,9 +1654,9 @@ type Assignments struct {
 	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// Set after the cluster is restored from a snapshot. If true, the agent does not stop pods that are missing from the
-	// list, except for fenced pods. When the replacements of these pods are ready, the coordinator sends a message
-	// without this flag. The agent then stops them.
+	// If true, the agent keeps unlisted pods running, unless they are fenced. The coordinator sets this flag after the
+	// cluster is restored from a snapshot. It clears the flag when replacement pods are ready, and the agent then stops
+	// the unlisted pods.
 	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1757,8 +1758,8 @@ type Assignment struct {
 	// Whether the pod has restartPolicy Never and may already have started in this epoch. If the agent has no local state
 	// for such a pod, it reports the pod as failed.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
-	// Whether the restart limiter applies to the pod. If true, a restart after a liveness failure needs permission from a
-	// RestartGuards message.
+	// Whether the restart limiter applies to the pod. If true, the agent needs permission to restart the pod after a
+	// liveness failure. The permission arrives in a RestartGuards message.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
 	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
 	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
@@ -1873,8 +1874,8 @@ func (x *Assignment) GetFailover() bool {
 	return false
 }
 
-// RestartGuards lists all of the node's pods that the restart limiter controls, up to 5,000. Other pods don't need
-// permission to restart.
+// RestartGuards contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
+// restart without permission.
 type RestartGuards struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
@@ -1933,8 +1934,8 @@ type RestartGuard struct {
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
-	// While the agent is disconnected, it allows one deferred restart per Deployment each time this interval passes. The
-	// range is 1s to 24h, and the default is 10min.
+	// While the agent is disconnected, it lets deferred restarts proceed slowly. This is the interval between two such
+	// restarts in one Deployment. The range is 1s to 24h, and the default is 10min.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2068,7 +2069,7 @@ type RestartWord struct {
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The version of the latest RestartGuard that the agent has applied, or 0.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// The field "allowed" of the latest RestartGuard that the agent has applied.
+	// A copy of RestartGuard.allowed, from the latest RestartGuard that the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
@@ -2269,7 +2270,7 @@ func (x *StatusAck) GetNotYours() []*HeldKey {
 	return nil
 }
 
-// Network contains a node's configuration of the flat pod network.
+// Network tells a node its pod subnet and the routes to pods on other nodes.
 type Network struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated.
@@ -2513,11 +2514,11 @@ type NamedService struct {
 	Key *ObjectKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The endpoints, sorted by address.
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// The ports for clients that dial pods directly, in the Service's order; at most 100.
+	// The ports to use when connecting directly to the pods. There are at most 100, in the same order as in the Service.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The Service's spec without selector and target ports. Older coordinators that do not support cluster IPs leave it unset.
 	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	// How many pods are missing from endpoints because their nodes do not answer.
+	// The number of pods that are left out of the endpoint list because their nodes are unreachable.
 	Unreachable   int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2593,7 +2594,7 @@ type Configs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If true, this is a full sync. Otherwise it is an incremental update.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
-	// New and changed objects. If a pod refers to an object that was never sent, the object does not exist.
+	// New and changed objects. The agent may assume that an object does not exist if a pod needs it and it was never sent.
 	Objects []*ConfigObject `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"`
 	// Objects that were deleted or are no longer used.
 	Removed []*ConfigKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
@@ -3292,7 +3293,7 @@ type InstanceEnd struct {
 	Attempt int32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The instance's final state.
 	Terminated *v1.ContainerTerminated `protobuf:"bytes,2,opt,name=terminated,proto3" json:"terminated,omitempty"`
-	// The kind of probe whose failure caused the termination, or UNSPECIFIED.
+	// If a failed probe caused the termination, this is the probe's kind. Otherwise it is UNSPECIFIED.
 	Probe v1.ProbeKind `protobuf:"varint,3,opt,name=probe,proto3,enum=muster.v1.ProbeKind" json:"probe,omitempty"`
 	// Whether the postStart hook failed.
 	HookFailed bool `protobuf:"varint,4,opt,name=hook_failed,json=hookFailed,proto3" json:"hook_failed,omitempty"`
@@ -3580,7 +3581,7 @@ type LogsAsk struct {
 	Follow bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
 	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,5,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// If set, only lines that are at most this old are returned.
+	// If set, lines older than this duration are left out.
 	Since *durationpb.Duration `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,7,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
@@ -3740,7 +3741,7 @@ func (x *ResultsAsk) GetLimit() int32 {
 	return 0
 }
 
-// FollowAsk requests a pod's new probe results until the coordinator closes the stream.
+// FollowAsk subscribes to a pod's new probe results. The agent sends them until the coordinator closes the stream.
 type FollowAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
@@ -3956,7 +3957,7 @@ type FollowedResults struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 256 attempts, in order of completion.
 	Results []*v1.ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// The number of results that were dropped before these because the receiver was too slow.
+	// The number of results that were dropped just before this batch, because the receiver was too slow.
 	Dropped       uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4457,7 +4458,8 @@ type RenewRequest struct {
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// Whether the agent has received a full sync of its assignments.
 	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
-	// The time that remains until the latest fence deadline of the pods on the node.
+	// The fence kills each fenced pod at a deadline, unless the lease is renewed. This is the time until the last of
+	// these deadlines.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
 	Results       *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`

@@ -47,8 +47,8 @@ type AgentServiceClient interface {
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
-	// Serves a request from the coordinator (an Ask message) that sends data in both directions. It is used for exec,
-	// port forwarding and image operations.
+	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
+	// image operations.
 	Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error)
 }
 
@@ -161,8 +161,8 @@ type AgentServiceServer interface {
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
-	// Serves a request from the coordinator (an Ask message) that sends data in both directions. It is used for exec,
-	// port forwarding and image operations.
+	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
+	// image operations.
 	Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error
 	mustEmbedUnimplementedAgentServiceServer()
 }
