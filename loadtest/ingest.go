@@ -49,7 +49,7 @@ type IngestConfig struct {
 	LeaseTTL time.Duration
 	// CoordinatorArgv and FleetArgv are commands that call RunCoordinator and RunAgents.
 	CoordinatorArgv, FleetArgv []string
-	// External contains the address and admin credentials of a coordinator that is already running. Afterwards, the test removes
+	// External contains the address and admin credentials of a coordinator that is already running. When the test ends, it removes
 	// the objects that it created in that cluster. If External is nil, the test starts its own coordinator.
 	External *clientconfig.Context
 	// TempDir is the parent of the coordinator's data directory. The default is os.TempDir.

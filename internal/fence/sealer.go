@@ -12,8 +12,8 @@ type Sealer struct {
 	// reopened lists the times at which a new session cancelled a seal, oldest first.
 	reopened []time.Duration
 
-	// avoidUntil is the time until which the scheduler avoids the node after a quarantine. Record.Quarantined can't be used for
-	// this, because a new session clears it.
+	// avoidUntil is the end of the period in which placement avoids this node. The period outlasts the node's quarantine,
+	// because a new session clears Record.Quarantined.
 	avoidUntil time.Duration
 	// inheritWait injects a bug for tests: a sealed lease counts as expired immediately.
 	inheritWait bool

@@ -130,7 +130,7 @@ func isEmpty(v reflect.Value) bool {
 	}
 }
 
-// isAccepted reports whether an unsupported field has one of its accepted values.
+// isAccepted reports whether an unsupported field has a value that muster allows anyway, such as its default.
 func isAccepted(key string, v reflect.Value) bool {
 	if v.Kind() == reflect.Slice {
 		for i := range v.Len() {

@@ -60,8 +60,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	return l, nil
 }
 
-// describe returns the pod's state and whether it is known to be current. It falls back to the records on disk if the supervisor
-// is dead or does not respond.
+// describe returns the pod's state, and reports whether that state is up to date. If the supervisor is dead or does not respond,
+// the state comes from the records on disk.
 func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	out := container.Pod{
 		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
