@@ -663,7 +663,8 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	}
 	start := time.Now()
 	for {
-		if got, _ := ms["c"].Member("n1"); got.State == Alive {
+		// Member is not enough here: it can report n1 before c has finished starting.
+		if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
 			break
 		}
 		if time.Since(start) > 10*time.Second {
