@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -270,7 +271,7 @@ func (e *engine) run(ctx context.Context) error {
 		r.PodCPU = after - pods
 	}
 	if j.Period > 0 && whole { // let the last attempts of the measurement window finish
-		sleep(ctx, probeTimeout)
+		wake.Sleep(ctx, probeTimeout)
 	}
 	if j.Period > 0 {
 		r.Spread = rec.spread(prober.SlotWidth(j.Period))
@@ -326,7 +327,7 @@ func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) 
 		if left <= 0 {
 			return ctx.Err() == nil
 		}
-		if !sleep(ctx, min(left, sampleInterval)) {
+		if !wake.Sleep(ctx, min(left, sampleInterval)) {
 			return false
 		}
 		if time.Since(w.since) >= sampleInterval && w.sample(warmUp) != nil {
@@ -349,14 +350,4 @@ func (w *sampler) sample(warmUp bool) error {
 		return nil // too short to be meaningful
 	}
 	return w.send(engineMessage{Sample: &s})
-}
-
-// sleep waits for d. It returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

@@ -21,6 +21,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -212,7 +213,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 				return nil
 			case code != codes.NotFound && code != codes.Aborted || time.Now().After(limit):
 				return fmt.Errorf("taint node %s: %w", f.nodeName(i), err)
-			case !sleep(ctx, 50*time.Millisecond):
+			case !wake.Sleep(ctx, 50*time.Millisecond):
 				return ctx.Err()
 			}
 		}
@@ -296,7 +297,7 @@ func (f *fleet) deletePods(ctx context.Context) error {
 		if err := g.Wait(); err != nil {
 			return err
 		}
-		if !sleep(ctx, 100*time.Millisecond) {
+		if !wake.Sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("%d pods are left: %w", len(r.GetPods()), ctx.Err())
 		}
 	}
@@ -324,7 +325,7 @@ func (f *fleet) deleteNode(ctx context.Context, name string) error {
 		switch code := status.Code(err); {
 		case err == nil, code == codes.NotFound: // NotFound means that the node never registered
 			return nil
-		case code != codes.FailedPrecondition && code != codes.Aborted || !sleep(ctx, 50*time.Millisecond):
+		case code != codes.FailedPrecondition && code != codes.Aborted || !wake.Sleep(ctx, 50*time.Millisecond):
 			return fmt.Errorf("delete node %s: %w", name, err)
 		}
 	}

@@ -22,6 +22,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -335,7 +336,7 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 				why = "; failover is frozen: " + s.GetFrozenReason()
 			}
 			return fmt.Errorf("wait until %s: timed out after %v: %s%s", what, limit, pending, why)
-		case !sleep(ctx, pollInterval):
+		case !wake.Sleep(ctx, pollInterval):
 			return ctx.Err()
 		}
 	}
@@ -424,7 +425,7 @@ func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
 	node := f.pickVictim(r)
 	// Agents renew their lease every second. Inject the fault at a random point between two renewals.
-	if !sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
+	if !wake.Sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
 		return nil, ctx.Err()
 	}
 	if err := f.send(failoverMessage{Activity: kind + " " + node, Round: n}); err != nil {
@@ -513,7 +514,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		return nil, err
 	}
 	// If old pod instances are still running on the restored node, give them time to write to their journals.
-	if !sleep(ctx, staleWriteWindow) {
+	if !wake.Sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}
 	f.mu.Lock()

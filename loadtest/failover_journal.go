@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // These are the intervals at which a pod writes to its journal. The slow interval is the default, to save CPU. Pods on the
@@ -57,7 +59,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 		if _, err := os.Stat(f.Name() + fastSuffix); err == nil {
 			every = fastWriteInterval
 		}
-		if !sleep(ctx, every) {
+		if !wake.Sleep(ctx, every) {
 			return nil
 		}
 	}

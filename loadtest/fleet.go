@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -139,7 +140,7 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.Run(ctx) })
 	g.Go(func() error {
-		for sleep(ctx, 20*time.Millisecond) {
+		for wake.Sleep(ctx, 20*time.Millisecond) {
 			if _, err := os.Stat(filepath.Join(dir, "client.yaml")); err == nil {
 				_, err := io.WriteString(out, "{}\n")
 				return err
@@ -448,7 +449,7 @@ func (f *fleet) place(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for sleep(reporting, sampleInterval) {
+		for wake.Sleep(reporting, sampleInterval) {
 			f.progress("placing %d pods: %d are assigned", all, f.assigned())
 		}
 	}()
@@ -479,7 +480,7 @@ func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duratio
 		if time.Now().After(deadline) {
 			return fmt.Errorf("place the pods: %d of %d are assigned after %v", f.assigned(), all, timeout)
 		}
-		if !sleep(ctx, interval) {
+		if !wake.Sleep(ctx, interval) {
 			return ctx.Err()
 		}
 	}
@@ -525,7 +526,7 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 		return peak, err
 	}
 	for left := d; left > 0; left = time.Until(end) {
-		if !sleep(ctx, min(left, sampleInterval)) {
+		if !wake.Sleep(ctx, min(left, sampleInterval)) {
 			return peak, ctx.Err()
 		}
 		now, n := time.Now(), f.offered.Load()

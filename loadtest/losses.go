@@ -13,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -166,7 +167,7 @@ func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string
 		case time.Since(reported) >= sampleInterval:
 			reported = time.Now()
 			f.progress("waiting for %s: %s", what, left)
-		case !sleep(ctx, 50*time.Millisecond):
+		case !wake.Sleep(ctx, 50*time.Millisecond):
 			return ctx.Err()
 		}
 	}

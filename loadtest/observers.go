@@ -10,6 +10,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // observers are three API clients that measure how the coordinator recovers after it is killed. The first client polls the
@@ -139,7 +140,7 @@ func (o *observers) pollStatus(ctx context.Context) error {
 		if o.result.Polled.CorrectAfter > 0 {
 			pause = slowPollInterval
 		}
-		if !sleep(ctx, pause) {
+		if !wake.Sleep(ctx, pause) {
 			return nil
 		}
 	}

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Names of the compared probers.
@@ -284,7 +286,7 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 	}
 	defer context.AfterFunc(ctx, r.child.closeStdin)()
 	defer func() { err = errors.Join(err, r.child.stop()) }()
-	if !sleep(ctx, warmUp(of.name, l)) {
+	if !wake.Sleep(ctx, warmUp(of.name, l)) {
 		return nil, ctx.Err()
 	}
 	from, err := p.snapshot(target, r.pid)
@@ -299,7 +301,7 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 			f.Others = max(0, to.cpuBusy-from.cpuBusy-f.CPU)
 			break
 		}
-		if !sleep(ctx, min(left, sampleInterval)) {
+		if !wake.Sleep(ctx, min(left, sampleInterval)) {
 			return nil, ctx.Err()
 		}
 		if to, err = p.snapshot(target, r.pid); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -68,7 +69,7 @@ func (f *fleet) pickChanging() {
 // change can still be measured.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
-	for n := 0; len(f.order) > 0 && sleep(ctx, changeInterval); n++ {
+	for n := 0; len(f.order) > 0 && wake.Sleep(ctx, changeInterval); n++ {
 		a := f.order[n%len(f.order)]
 		if f.changesStopped.Load() || f.watcher.pending(f.changing[a]) {
 			continue
@@ -86,13 +87,13 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 // stopChanges stops toggling, resets all verdicts to success, and gives them time to reach the coordinator.
 func (f *fleet) stopChanges(ctx context.Context) error {
 	f.changesStopped.Store(true)
-	if !sleep(ctx, 2*changeInterval) {
+	if !wake.Sleep(ctx, 2*changeInterval) {
 		return ctx.Err()
 	}
 	for _, a := range f.order {
 		f.watcher.change(a, f.changing[a], spec.ResultSuccess)
 	}
-	if !sleep(ctx, 2*time.Second) {
+	if !wake.Sleep(ctx, 2*time.Second) {
 		return ctx.Err()
 	}
 	return nil
@@ -108,7 +109,7 @@ func (f *fleet) measureBackground(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	if !sleep(ctx, backgroundWindow) {
+	if !wake.Sleep(ctx, backgroundWindow) {
 		return ctx.Err()
 	}
 	_, after, err := f.counters(ctx)
@@ -144,7 +145,7 @@ func (f *fleet) settle(ctx context.Context) error {
 		if synced && (f.job.External != nil || time.Since(quiet) >= settleQuiet) {
 			return nil
 		}
-		if !sleep(ctx, sampleInterval) {
+		if !wake.Sleep(ctx, sampleInterval) {
 			return ctx.Err()
 		}
 	}
@@ -203,7 +204,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	}
 	var left, replaced atomic.Int64 // "left" counts down through the indexes of the original pods
 	left.Store(int64(all - f.rolloutPods()))
-	for next := time.Now().Add(time.Second); sleep(during, time.Until(next)); next = next.Add(time.Second) {
+	for next := time.Now().Add(time.Second); wake.Sleep(during, time.Until(next)); next = next.Add(time.Second) {
 		var g errgroup.Group
 		g.SetLimit(maxConcurrentReplaces)
 		for range min(int64(pods), left.Load()) {

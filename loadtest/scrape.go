@@ -20,6 +20,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -140,7 +142,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 			return nil, fmt.Errorf("%s exited: %v: %s", j.Exporter, e.cmd.ProcessState, stderr)
 		default:
 		}
-		if time.Now().After(limit) || !sleep(ctx, 20*time.Millisecond) {
+		if time.Now().After(limit) || !wake.Sleep(ctx, 20*time.Millisecond) {
 			e.stop() // this also waits until all of the exporter's stderr has been read
 			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr)
 		}
@@ -187,7 +189,7 @@ func (s *scraper) run(ctx context.Context) {
 	}
 	interval := float64(s.job.Period) / float64(len(urls))
 	start := time.Now()
-	for next := 0; sleep(ctx, scrapeTick); {
+	for next := 0; wake.Sleep(ctx, scrapeTick); {
 		for due := int(float64(time.Since(start)) / interval); next < due; next++ {
 			select {
 			case work <- next % len(urls):

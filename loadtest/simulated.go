@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // simulatedAgent has a real session with the coordinator but runs no containers. It reports every assigned pod as running and
@@ -158,7 +159,7 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
-	sleep(ctx, time.Duration(r.Int64N(int64(every)))) // start each agent at a different time
+	wake.Sleep(ctx, time.Duration(r.Int64N(int64(every)))) // start each agent at a different time
 	var ids []spec.ProbeID
 	known, start, done := 0, time.Now(), 0
 	for tick := time.NewTicker(every); ; {

@@ -13,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -79,7 +80,7 @@ func follow[M any](ctx context.Context, target clientconfig.Context, open openWa
 				take(m)
 			}
 		}
-		if !sleep(ctx, 50*time.Millisecond) {
+		if !wake.Sleep(ctx, 50*time.Millisecond) {
 			return nil
 		}
 	}
@@ -92,7 +93,7 @@ func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			for {
 				conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
-				if err == nil || !sleep(ctx, 5*time.Millisecond) {
+				if err == nil || !wake.Sleep(ctx, 5*time.Millisecond) {
 					return conn, err
 				}
 			}
