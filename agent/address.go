@@ -49,8 +49,8 @@ func (a *address) withPortOf(listening string) string {
 	return net.JoinHostPort(a.String(), port)
 }
 
-// update receives the local address of a new coordinator connection. If the node's address is gone, update replaces it with that
-// local address. It reports whether the node's address changed.
+// update is called with the local address of each new coordinator connection. If the node's address is gone, update replaces it
+// with that local address. It reports whether the node's address changed.
 func (a *address) update(local netip.Addr) bool {
 	wake.Clear(a.lost) // an old notification must not end the new session
 	a.mu.Lock()

@@ -59,7 +59,7 @@ type Agent struct {
 	address        *address
 	networkMode    string
 	supervisorArgv []string
-	supervisorNote string // if set, explains why this program runs in place of the supervisor binary
+	supervisorNote string // if set, explains why the agent's own executable is used as the supervisor
 	disk           *diskCheck
 	guard          *guard.Client
 	lease          *lease.Lease
@@ -292,7 +292,7 @@ func (a *Agent) serve(ctx context.Context) error {
 	}
 	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run)
 	if a.images.mode == spec.ImagesRun {
-		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the inventory must be ready for the first session
+		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the first session must report the stored images
 		start(a.runImageStore, a.standby.Run)
 		g.Go(func() error { return a.inventory.run(ctx, a.runtime.Images(), a.standby.Keeps) })
 	}

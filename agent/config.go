@@ -18,27 +18,32 @@ import (
 
 // Config configures an agent. Addresses have the form HOST:PORT, and port 0 selects a free port.
 type Config struct {
-	// DataDir is the agent's data directory. Node is the node's name, a DNS-1123 subdomain.
-	DataDir, Node string
+	// DataDir is the agent's data directory.
+	DataDir string
+	// Node is the node's name, a DNS-1123 subdomain.
+	Node string
 	// Join lists the API addresses of one or more coordinators.
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
 	// GossipListen, HTTPListen and GuardListen are the listen addresses for gossip, for metrics and health, and for the guard.
 	GossipListen, HTTPListen, GuardListen string
-	// Advertise is the host at which other machines reach this node. It defaults to the local address of the coordinator connection.
+	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the
+	// coordinator connection.
 	Advertise string
 	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. By default the node runs images if it can, and otherwise refuses them.
 	Images string
-	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is a Docker config.json. Both are optional.
-	RegistryConfig, RegistryAuth string
+	// RegistryConfig is an optional directory with registry settings, in containerd's layout HOST/hosts.toml.
+	RegistryConfig string
+	// RegistryAuth is the optional path of a Docker config.json with registry credentials.
+	RegistryAuth string
 	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate.
 	InsecureRegistries []string
 	// Network is "host-gw" or "none". The default is host-gw if the machine supports it.
 	Network string
 	Labels  map[string]string
-	// RunAs is the user that runs containers without an image. If the agent runs as root, the default is "nobody". Otherwise the
-	// default is the agent's own user.
+	// RunAs is the user for containers that run a host program instead of an image. If the agent runs as root, the default is
+	// "nobody". Otherwise the default is the agent's own user.
 	RunAs string
 	// AllowPrivilegedPods lets pods request privileges and mount any host path.
 	AllowPrivilegedPods bool

@@ -28,7 +28,7 @@ type diskCheck struct {
 	dir       string
 	log       *slog.Logger
 	requested chan struct{} // triggers an early check
-	changed   chan struct{} // notified when the problem changes
+	changed   chan struct{} // notified when the result of Problem changes
 
 	mu      sync.Mutex
 	problem string

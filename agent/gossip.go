@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// gossip runs the node's member of the gossip cluster. It starts when the first session delivers the encryption key.
+// gossip makes the node a member of the gossip cluster. It starts when the first session delivers the encryption key.
 type gossip struct {
 	cfg        Config
 	address    *address
@@ -64,7 +64,7 @@ func (g *gossip) Run(ctx context.Context) error {
 
 // runMember takes part in the gossip cluster until ctx ends or the node's address changes.
 func (g *gossip) runMember(ctx context.Context) error {
-	wake.Clear(g.moved) // the new member already uses the current address
+	wake.Clear(g.moved) // a pending address change needs no restart, because the code below reads the current address
 	welcome := g.welcome.Load()
 	m, err := membership.New(membership.Config{
 		Name: g.cfg.Node, Cluster: welcome.ClusterID, Key: welcome.GossipKey, Sockets: g.sockets, Advertise: g.address.String(),

@@ -23,8 +23,8 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages determines the image mode from the --images setting. The other two arguments state whether the runtime can run
-// images and, if not, why.
+// resolveImages determines the image mode from the --images setting. The argument works is true if the runtime can run images. If
+// it is false, reason explains why.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

@@ -18,18 +18,18 @@ import (
 )
 
 const (
-	// inventoryPause is the minimum time between two updates of the inventory. Changes within that time are reported together,
-	// because each report causes a write to etcd.
+	// inventoryPause is the minimum time between two updates of the list of stored images. Changes within that time are reported
+	// together, because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
-	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk. The report
-	// ends early if the free space grows by freedEnough bytes.
+	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
 	noSpaceTime = 5 * time.Minute
+	// freedEnough is the number of bytes that must be freed on the disk to end noSpaceTime early.
 	freedEnough = 2 * minFree
 )
 
 // inventory tracks which images a node has stored and which did not fit on its disk. It is safe for concurrent use.
 type inventory struct {
-	// free returns the free bytes of the store's file system.
+	// free returns the number of free bytes on the image store's file system.
 	free  func() uint64
 	event func(warning bool, reason, message string)
 	// changed is notified when the result of report() changes.

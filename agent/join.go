@@ -26,8 +26,10 @@ import (
 const (
 	// identityFile is the file in the data directory that contains the node's key and certificate.
 	identityFile = "identity.pem"
-	// joinTimeout limits one attempt to join. joinRetry is the pause between attempts.
-	joinTimeout, joinRetry = 10 * time.Second, time.Second
+	// joinTimeout limits one attempt to join the cluster or to renew the certificate.
+	joinTimeout = 10 * time.Second
+	// joinRetry is the pause between attempts to join.
+	joinRetry = time.Second
 )
 
 // certificate manages the node's certificate on disk and in memory. The certificate is renewed after two thirds of its lifetime.
@@ -39,8 +41,8 @@ type certificate struct {
 
 	mu    sync.Mutex // held while the certificate is replaced
 	creds *identity.Credentials
-	// key is reused for all attempts to join. Requests with the same key count as one use of the token, so it is safe to retry
-	// after a lost response.
+	// key is the private key for all attempts to join. Requests with the same key count as one use of the join token, so it is
+	// safe to retry after a lost response.
 	key *ecdsa.PrivateKey
 	// requests is the number of join requests sent so far. It is used to try the coordinators in turn.
 	requests int
@@ -108,7 +110,8 @@ func (c *certificate) join(ctx context.Context) error {
 	return c.request(ctx, identity.JoinTLS(token), c.key, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret})
 }
 
-// request sends a join request to the next coordinator, without a TLS client certificate, and installs the result.
+// request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS
+// client certificate.
 func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.PrivateKey, req *agentv1.JoinRequest) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -188,8 +191,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// Prometheus checks for a DNS name that is missing in certificates from older coordinators. Renew such a certificate early,
-	// but only once after each start of the agent.
+	// Prometheus verifies that the certificate has the DNS name identity.AnyNode. Older coordinators did not include that name.
+	// Renew such a certificate early, but only once after each start of the agent.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine

@@ -100,8 +100,8 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram reports whether two probes are counted in the same histogram. Their pods must have the same name. The histogram
-// has no pod_uid label, so a pod shares it with its replacement.
+// sharesHistogram reports whether two probes are counted in the same histogram. It assumes that their pods have the same name.
+// The histogram has no pod_uid label, so a pod shares it with its replacement.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }

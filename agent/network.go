@@ -36,7 +36,7 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 	return err
 }
 
-// updateNetwork applies the coordinator's view of the pod network.
+// updateNetwork configures the pod network with the node addresses and pod CIDRs that the coordinator has sent.
 func (a *Agent) updateNetwork(n session.Network) {
 	c := hostgw.Cluster{Own: n.PodCIDR, All: n.ClusterCIDR}
 	for _, m := range n.Nodes {

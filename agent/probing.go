@@ -26,7 +26,7 @@ type Probing struct {
 }
 
 // NewProbing builds a prober that records its attempts in a history and in metrics. It overwrites cfg.Last, cfg.Removed and
-// cfg.Metrics. The file may be nil. Probing starts when Run is called.
+// cfg.Metrics. If file is nil, the history is kept in memory only. Probing starts when Run is called.
 func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.File) (*Probing, error) {
 	metrics, err := newMetrics(registry)
 	if err != nil {
@@ -45,7 +45,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler()}, nil
 }
 
-// buildProber builds the prober and the two queues through which it feeds the runner and the session.
+// buildProber builds the prober and its two output queues. Package runner reads a.reports, and the session reads a.results.
 func (a *Agent) buildProber(context.Context) (err error) {
 	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewReports(), session.NewResults()
 	a.probing, err = NewProbing(prober.Config{

@@ -31,8 +31,8 @@ type services struct {
 	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxy
 }
 
-// newServices fills in the remaining fields of cfg and builds the proxy. The given channel is notified whenever the proxy's
-// status changes.
+// newServices fills in the remaining fields of cfg and builds the Service proxy. The channel changed is notified whenever the
+// proxy's status changes.
 func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
@@ -72,8 +72,8 @@ func (s *services) update(u spec.ServiceUpdate) {
 	}
 	u.Services = maps.Clone(u.Services)
 	for name, route := range u.Services {
-		// This node has a loopback address, and packets from such an address can't leave the machine. If the Service has
-		// endpoints on other machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
+		// If this node has a loopback address, it can't forward Service traffic to other machines. Hide the cluster IP from DNS
+		// if the Service has endpoints there, so that clients dial the endpoints directly.
 		if s.loopback && route != nil && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
 			direct := *route
 			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct

@@ -80,7 +80,7 @@ type dialer struct {
 	// connected is called with the local address of each session's connection.
 	connected   func(netip.Addr)
 	current     atomic.Uint32 // the coordinator in use is join[current%len(join)]
-	unconfirmed atomic.Bool   // the latest session attempt has not been accepted
+	unconfirmed atomic.Bool   // true until a coordinator accepts the latest session
 }
 
 // beginSession switches to the next coordinator if the previous session attempt failed.
@@ -102,8 +102,8 @@ func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 
-// leasedPods wraps the runner, and passes all assignments to the lease first. The lease needs them to give each fenced pod a slot
-// in the fence page, the shared memory that stores the pods' deadlines.
+// leasedPods is a runner.Runner that first passes the assignments of fenced pods to the node's lease. The lease then gives each
+// of these pods a slot in the shared memory that stores their deadlines.
 type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease

@@ -40,7 +40,7 @@ func newTokenCache(review func(context.Context, string) error) *tokenCache {
 	return &tokenCache{review: review, accepted: accepted, unknown: rate.NewLimiter(rate.Every(5*time.Second), 8)}
 }
 
-// check returns nil if token is a valid viewer token.
+// check returns nil if token is a valid read-only (viewer) token.
 func (c *tokenCache) check(ctx context.Context, token string) error {
 	if _, err := identity.ParseToken(token); err != nil {
 		return err
@@ -63,7 +63,7 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	return err
 }
 
-// reviewToken asks the coordinator whether token is a valid viewer token.
+// reviewToken asks the coordinator whether token is a valid read-only (viewer) token.
 func (d *dialer) reviewToken(ctx context.Context, token string) error {
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()

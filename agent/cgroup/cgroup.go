@@ -1,9 +1,9 @@
 // Package cgroup creates cgroups for pods and containers, sets their limits, reads their usage, and kills their processes. It
 // supports cgroup v1, v2 and hybrid machines.
 //
-// A [Manager] owns the root PARENT/HASH. HASH is derived from the agent's data directory, so several agents can share a machine.
-// Each pod has the [Group] ROOT/UID-EPOCH, with one child per container. Processes must go into the containers' groups, because
-// cgroup v2 allows them only in leaves. agent/supervisor puts them there.
+// A [Manager] owns one agent's root cgroup, by default /muster/HASH. HASH is derived from the agent's data directory, so several
+// agents can share a machine. Each pod has the [Group] /muster/HASH/UID-EPOCH, with one child per container. Processes must go
+// into the containers' groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
 package cgroup
 
 import (
@@ -41,15 +41,15 @@ const (
 
 var controllers = []string{CPU, CPUAcct, Memory, PIDs, Freezer}
 
-// DefaultParent is the cgroup that contains the roots of all agents on a machine.
+// DefaultParent is the cgroup in which each agent on a machine creates its own root cgroup.
 const DefaultParent = "/muster"
 
 // Config selects the location of an agent's cgroups.
 type Config struct {
 	// DataDir is the absolute path of the agent's data directory. The agent's root cgroup is named after a hash of this path.
 	DataDir string
-	// Parent is the cgroup in which the root is created, relative to each hierarchy's mount point. The default is DefaultParent.
-	// A non-root user needs a delegated cgroup.
+	// Parent is the cgroup in which the agent's root cgroup is created. The path starts with a slash, which stands for each
+	// hierarchy's mount point. The default is DefaultParent. A non-root user needs a delegated cgroup.
 	Parent string
 	// Mountinfo is the path of the mount table. The default is /proc/self/mountinfo.
 	Mountinfo string
@@ -168,7 +168,7 @@ func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 	return v1, v2
 }
 
-// makeRoot creates the root and its parents. It retries, because another agent may concurrently remove the empty parent.
+// makeRoot creates the agent's root cgroup and its parents. It retries, because another agent may concurrently remove the empty parent.
 func makeRoot(mount, root string) (err error) {
 	if _, err := os.Stat(mount); err != nil {
 		return err
@@ -246,7 +246,7 @@ func (m *Manager) Available(controller string) error {
 // PodName returns the name of a pod's group.
 func PodName(uid string, epoch int64) string { return uid + "-" + strconv.FormatInt(epoch, 10) }
 
-// Pod returns the group with the given PodName. The group need not exist.
+// Pod returns the group of a pod. The name must be a result of PodName. The group need not exist.
 func (m *Manager) Pod(name string) Group { return m.root.Child(name) }
 
 // MakePod creates a pod's group if necessary and sets its limits. It fails with ErrUnavailable if cgroups or a required
@@ -307,7 +307,7 @@ func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (r
 	return removed, errors.Join(errs...)
 }
 
-// Close removes the root and its parent if they are empty. The Manager must not be used afterwards.
+// Close removes the agent's root cgroup and its parent if they are empty. The Manager must not be used afterwards.
 func (m *Manager) Close() {
 	for _, dir := range append(m.root.uniqueDirs(), m.parent.uniqueDirs()...) {
 		unix.Rmdir(dir) //nolint:errcheck // fails if the group is not empty
@@ -345,7 +345,7 @@ func write(dir, file, value string) error {
 	return nil
 }
 
-// maxFile limits the size of a cgroup file in bytes. The largest, memory.stat, has about 3 KiB.
+// maxFile is the most bytes that are read from a cgroup file. The largest file, memory.stat, has about 3 KiB.
 const maxFile = 64 << 10
 
 func readFile(path string, into []byte) ([]byte, error) {

@@ -99,7 +99,7 @@ func Weight(shares int64) int64 { return 1 + (shares-2)*9999/262142 }
 
 const periodMicros = 100_000
 
-// quota converts a CPU limit to microseconds per period.
+// quota converts a CPU limit to the microseconds of CPU time allowed in every 100 ms.
 func quota(milliCPU int64) int64 {
 	return max(min(milliCPU, math.MaxInt64/periodMicros)*periodMicros/1000, 1000)
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// realManager returns a manager for this machine's cgroups. Its root is removed when the test ends.
+// realManager returns a manager for this machine's cgroups. The cgroups that it creates are removed when the test ends.
 func realManager(t *testing.T) *Manager {
 	t.Helper()
 	return manager(t, "")

@@ -24,7 +24,7 @@ var (
 	ErrCannotStart = errors.New("cannot start")
 	// ErrTimeout means that an exec timed out and was killed together with its children.
 	ErrTimeout = errors.New("timed out")
-	// ErrFenced means that the pod's lease has expired, or expires too soon to start a process.
+	// ErrFenced means that a fenced pod cannot start a process, because the lease has expired or is about to expire.
 	ErrFenced = errors.New("lease expired")
 	// ErrCannotConnect means that a connection to a pod's port failed.
 	ErrCannotConnect = errors.New("cannot connect")
@@ -44,8 +44,8 @@ type Runtime interface {
 	// another epoch must be removed first. For a fenced pod without a valid lease, EnsurePod fails with ErrFenced.
 	EnsurePod(ctx context.Context, pod PodConfig) (Pod, error)
 	// StartContainer starts a new instance of a container in an existing sandbox. It fails with ErrNotFound if the sandbox or the
-	// image is missing, and with ErrFenced if the lease expires within a second. If the command cannot be executed, it fails with
-	// ErrCannotStart and creates no instance.
+	// image is missing. For a fenced pod, it fails with ErrFenced if the lease expires within a second. If the command cannot be
+	// executed, it fails with ErrCannotStart and creates no instance.
 	StartContainer(ctx context.Context, pod PodRef, c ContainerConfig) (Container, error)
 	// StopContainer sends the stop signal, and kills the container when the grace period ends. It waits until all processes of
 	// the container have exited. It returns immediately if the container has already exited. A second call can shorten the grace
@@ -56,9 +56,10 @@ type Runtime interface {
 	RemovePod(ctx context.Context, pod PodRef) error
 	// Exec runs a command inside a running container and waits for it.
 	Exec(ctx context.Context, id ContainerID, cmd ExecConfig) (ExecResult, error)
-	// Interact runs a command in a running container with the caller's streams. It returns the exit code, or 128 plus the signal
-	// number. All output written before the exit is delivered, but background processes are not waited for. Cancelling ctx kills
-	// the command and its descendants. Interact fails with ErrUnsupported if the pod's supervisor is too old.
+	// Interact runs a command in a running container with the caller's stdin, stdout and stderr. It returns the exit code, or 128
+	// plus the signal number. It delivers all output written before the exit, but does not wait for background processes.
+	// Cancelling ctx kills the command and its descendants. Interact fails with ErrUnsupported if the pod's supervisor is an
+	// older version without this feature.
 	Interact(ctx context.Context, id ContainerID, cmd Interaction) (exitCode int32, err error)
 	// Dial connects to a TCP port of a pod. If the pod has a network namespace, Dial tries its loopback address before the pod
 	// IP. It fails with ErrNotFound, ErrNotRunning or ErrCannotConnect.
@@ -74,8 +75,9 @@ type Runtime interface {
 	// VolumeUsage returns the disk usage of a PodVolume in bytes. It stops counting once the total exceeds limit. It fails with
 	// ErrNotFound if the pod or volume does not exist, and with ErrUnsupported for a memory volume.
 	VolumeUsage(ctx context.Context, pod PodRef, volume string, limit int64) (int64, error)
-	// StorageUsage returns the disk usage in bytes of an instance's logs and its writable layer or private /tmp. It stops
-	// counting once the total exceeds limit. It fails with ErrNotFound for an unknown instance.
+	// StorageUsage returns the disk usage of a container instance in bytes. It counts the logs, plus the writable layer of an
+	// image or the private /tmp of a host program. It stops counting once the total exceeds limit. It fails with ErrNotFound for
+	// an unknown instance.
 	StorageUsage(ctx context.Context, id ContainerID, limit int64) (int64, error)
 	// WriteFiles atomically replaces the contents of a PodVolume with files. It writes nothing if the contents are unchanged. It
 	// fails with ErrNotFound if the pod or volume does not exist.
@@ -105,7 +107,7 @@ type Info struct {
 	Isolation string
 	// Limits is true if CPU and memory limits are enforced.
 	Limits bool
-	// Fence is "kernel" if the kernel itself kills a fenced pod at its deadline, and "best-effort" otherwise.
+	// Fence is "kernel" if the kernel itself kills a fenced pod when the lease expires, and "best-effort" otherwise.
 	Fence string
 	// Note is an optional sentence that explains a limitation of this node to the user.
 	Note string
@@ -125,14 +127,14 @@ const (
 
 // Dirs lists a pod's world-writable directories.
 type Dirs struct {
-	// Pod is the directory that containers know as MUSTER_POD_DIR. It contains the file "epoch", which stores the pod's epoch. If
-	// a container has an image, the directory is mounted at ImagePodDir.
+	// Pod is the directory that the environment variable MUSTER_POD_DIR points to. It contains the file "epoch", which stores the
+	// pod's epoch. A container that runs from an image sees the directory at ImagePodDir.
 	Pod string
-	// Home and Tmp are the directories that containers without an image use as $HOME and $TMPDIR.
+	// Home and Tmp are $HOME and $TMPDIR for containers that run a host program instead of an image.
 	Home, Tmp string
 }
 
-// ImagePodDir is the value of the environment variable MUSTER_POD_DIR in a container that has an image.
+// ImagePodDir is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.
 const ImagePodDir = "/dev/muster"
 
 // A pod's user namespace maps the IDs 0 to MappedIDs-1 to the host IDs starting at FirstMappedID. Neither useradd nor systemd
@@ -155,8 +157,8 @@ type PodConfig struct {
 	Hostname        string
 	// IP is the pod's address.
 	IP string
-	// FenceSlot is the index (1 to 1023) of the pod's entry in the fence page, the shared memory that stores lease deadlines. It
-	// is 0 if the pod is not fenced.
+	// FenceSlot is the pod's index, from 1 to 1023, in the shared memory that stores the lease deadlines. It is 0 if the pod is
+	// not fenced.
 	FenceSlot int
 	// Grace is the pod's termination grace period. If the pod is stopped because its lease expires, the period is at most 500 ms.
 	Grace time.Duration
@@ -166,8 +168,8 @@ type PodConfig struct {
 	HostNetwork, HostPID, HostIPC bool
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
-	// UserNamespace gives the pod a user namespace, so that root in a container is unprivileged on the node. Only containers that
-	// have an image run in this namespace. The option requires IsolationFull and cannot be combined with HostPID.
+	// UserNamespace gives the pod a user namespace, so that root in a container is unprivileged on the node. It applies only to
+	// containers that run from an image. The option requires IsolationFull and cannot be combined with HostPID.
 	UserNamespace bool
 	// Resolv is the content of the pod's /etc/resolv.conf. If it is empty, the node's configuration is used.
 	Resolv string
@@ -215,30 +217,33 @@ type Limits struct {
 // ContainerID names one instance of one container: "process://POD_UID/NAME/ATTEMPT-RANDOM".
 type ContainerID string
 
-// ContainerConfig describes a container instance to start. The caller has already expanded all variable references.
+// ContainerConfig describes a container instance to start. The caller has already expanded all $(VAR) references.
 type ContainerConfig struct {
 	Name string
 	// Attempt is the number of restarts before this instance.
 	Attempt int32
-	// Image is the ID of a stored image, or empty to run a host command. The caller applies the defaults from the image's ImageConfig.
+	// Image is the ID of a stored image, or empty to run a host program. The runtime does not apply the image's defaults
+	// (ImageConfig), so the caller must do that.
 	Image string
 	// ImageVolumes lists absolute paths in the image that stay writable even if ReadOnlyRoot is true.
 	ImageVolumes []string
 	// StopSignal is the number of the signal that stops the container; 0 means SIGTERM.
 	StopSignal int
-	// TerminationMessagePath is the path of the file to which the container can write its termination message
-	// (Container.Message). It is optional, and is ignored with IsolationNone. If FallbackToLogs is true and a failed container
-	// leaves the file empty, the end of the log is used as the message.
+	// TerminationMessagePath is the file to which the container can write its termination message (Container.Message). It is
+	// optional, and is ignored with IsolationNone.
 	TerminationMessagePath string
-	FallbackToLogs         bool
-	Argv                   []string
+	// FallbackToLogs uses the end of the log as the termination message if a container fails without writing a message.
+	FallbackToLogs bool
+	Argv           []string
 	// Env is the complete environment, as "NAME=value" entries.
 	Env []string
 	// WorkingDir is the absolute path of the working directory. If the container's image lacks the directory, the runtime creates it.
 	WorkingDir string
-	// UID and GID select the container's user and group. In a container without an image, both may be -1, which selects the
-	// agent's user. In a container with an image, they are the IDs that the container sees. Under IsolationUser, a container with
-	// an image has only this user and this group, so Groups is ignored.
+	// UID and GID select the container's user and group.
+	//
+	// For a host program, both may be -1, which selects the agent's user.
+	//
+	// For an image, they are the IDs as seen inside the container. Under IsolationUser, no other IDs exist there, so Groups is ignored.
 	UID, GID int
 	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
 	// With the other isolation levels, the container has a private /tmp, but mounts with a target below /tmp are still visible.
@@ -248,8 +253,8 @@ type ContainerConfig struct {
 	Limits Limits
 	// AddCapabilities and DropCapabilities change the runtime's default set. Entries are names without the CAP_ prefix, or "ALL".
 	AddCapabilities, DropCapabilities []string
-	// ReadOnlyRoot makes the container's file system read-only, except for the mounts and the pod's own directory. In a container
-	// without an image, /tmp also stays writable.
+	// ReadOnlyRoot makes the container's file system read-only, except for Mounts and Dirs.Pod. If the container runs a host
+	// program, /tmp also stays writable.
 	ReadOnlyRoot bool
 	// Hidden lists host directories that the container must not see, even if it mounts one of their ancestors.
 	Hidden []string
@@ -262,9 +267,9 @@ type ContainerConfig struct {
 // Mount makes a host path or a volume available at the absolute container path Target.
 type Mount struct {
 	// Source is an absolute host path. It is empty if Volume is set.
-	//
-	// Mount.Within is optional. It is a directory that contains Source. Symlinks in Source must not lead out of that directory.
-	Source, Within string
+	Source string
+	// Within, if set, is a directory that contains Source. Symlinks in Source must not lead out of that directory.
+	Within string
 	// Volume is the name of one of the pod's volumes.
 	Volume string
 	// SubPath selects a path inside Source or Volume. The path is created if it is missing. Symlinks in the path must not lead
@@ -352,8 +357,8 @@ type TerminalSize struct{ Columns, Rows uint16 }
 type Usage struct {
 	// At is the time of the sample.
 	At time.Time
-	// CPU is the cumulative user and system time of the container, including exited processes and execs, or -1 if unknown. Only
-	// the difference between two samples of the same instance is meaningful.
+	// CPU is the container's cumulative user and system time, or -1 if unknown. It includes exited processes and commands run by
+	// Exec. Only the difference between two samples of the same instance is meaningful.
 	CPU time.Duration
 	// MemoryBytes is the working set (all memory except inactive file cache), or -1 if unknown.
 	MemoryBytes int64

@@ -9,7 +9,7 @@ import (
 
 // The errors of an image store, in addition to ErrNotFound. A full disk is reported as syscall.ENOSPC.
 var (
-	// ErrInvalidImageName means that a reference can't be parsed.
+	// ErrInvalidImageName means that an image reference can't be parsed.
 	ErrInvalidImageName = errors.New("invalid image name")
 	// ErrImageInUse means that a pod on this node still needs the image.
 	ErrImageInUse = errors.New("image is in use")
@@ -54,15 +54,17 @@ type PullProgress struct {
 type Image struct {
 	// ID is the digest of the image's configuration, "sha256:…".
 	ID string
-	// Tags and Digests are the image's full references, such as "docker.io/library/nginx:latest" and
-	// "docker.io/library/nginx@sha256:…". Find and Pull put the digest of the requested reference first. An imported image may
-	// have no digest.
-	Tags, Digests []string
+	// Tags lists the image's full references by tag, such as "docker.io/library/nginx:latest".
+	Tags []string
+	// Digests lists the image's full references by digest, such as "docker.io/library/nginx@sha256:…". Find and Pull put the digest
+	// of the requested reference first. An imported image may have no digest.
+	Digests []string
 	// SizeBytes is the disk space of the image's unpacked layers, including those shared with other images.
 	SizeBytes int64
-	// LastUsed is when the image was last pulled or run. InUse reports whether a pod on this node needs it.
+	// LastUsed is when the image was last pulled or run.
 	LastUsed time.Time
-	InUse    bool
+	// InUse is true if a pod on this node needs the image.
+	InUse bool
 	// Config is set by Find and Pull only.
 	Config ImageConfig
 }
@@ -75,8 +77,8 @@ type ImageConfig struct {
 	Passwd, Group string
 }
 
-// Layers lists the overlayfs directories of an image. Under a root agent, their files have the owners that the image specifies.
-// Under a non-root agent they belong to the agent's user, and need the mount option userxattr.
+// Layers lists the overlayfs directories of an image. If the agent runs as root, the files have the owners that the image
+// specifies. Otherwise they belong to the agent's user, and overlayfs needs the mount option userxattr.
 type Layers struct {
 	// Dir is the absolute path of the directory that contains the layers of all images.
 	Dir string

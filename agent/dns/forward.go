@@ -73,7 +73,7 @@ func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg
 		return nil, err
 	}
 	defer conn.Close()
-	// The client honors the context's deadline, but not its cancellation.
+	// dns.Client honors the context's deadline, but ignores cancellation. Closing the connection interrupts it.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	answer, _, err := client.ExchangeWithConnContext(ctx, m, conn)
 	return answer, err

@@ -10,12 +10,12 @@ import (
 )
 
 // maxLinkBytes limits the total size of the Service environment variables in a container. It is enough for about 120 Services.
-// Without a limit, too many Services would make every exec fail with E2BIG, as happens in Kubernetes.
+// Without a limit, the environment could grow until no program can start (E2BIG), as happens in Kubernetes.
 const maxLinkBytes = 32 << 10
 
 // ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value". It adds Services in the order
-// of their names, and stops before the total size exceeds 32 KiB. The second result is false until Update has received the full
-// list of Services.
+// of their names, and stops before the total size exceeds 32 KiB. The second result reports whether Update has received the full
+// list of Services yet.
 func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -1,5 +1,6 @@
-// Package dns is the DNS server for a node's pods. [Server] answers queries in the cluster domain from [Names], and forwards all
-// others to the node's resolvers. Names keeps the last known Services while the coordinator is unreachable.
+// Package dns is the DNS server for a node's pods. [Server] answers queries for the cluster domain itself, and forwards all
+// others to the node's resolvers. The type [Names] stores the cluster's Services, and keeps them while the coordinator is
+// unreachable.
 //
 // These names exist below svc.cluster.local:
 //
@@ -57,7 +58,7 @@ func (n *Names) SetVirtual(works bool) {
 	n.virtual = works
 }
 
-// Update applies a change. Its cost depends on the changed Services only.
+// Update adds, replaces or removes the Services in u. Its cost does not depend on the number of other Services.
 func (n *Names) Update(u spec.ServiceUpdate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -136,17 +137,18 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 	}
 }
 
-// lookupResult is the data for one name. It has no records if the name exists only as a parent of other names.
+// lookupResult is the data for one DNS name. It has no records if the name is only a parent of other names, like svc.cluster.local.
 type lookupResult struct {
-	// service is the Service's full name.
+	// service is the Service's full DNS name.
 	service string
 	// alias is the target of an ExternalName Service.
 	alias string
 	// virtual means that SRV records point to the Service itself instead of its pods.
 	virtual bool
-	// These fields contain the data for the A and AAAA records (addresses) and for the SRV records (ports).
+	// addresses is the data for A and AAAA records.
 	addresses []spec.Endpoint
-	ports     []port
+	// ports is the data for SRV records.
+	ports []port
 }
 
 type port struct {
@@ -262,7 +264,7 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	return answer, extra
 }
 
-// host returns the cluster name of an address, or "" if it has none.
+// host returns the DNS name of the Service or endpoint that has the given address, or "" if there is none.
 func (n *Names) host(ip netip.Addr) string {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -16,9 +16,10 @@ const (
 	maxServers    = 3
 )
 
-// ResolvConf returns the content of a pod's /etc/resolv.conf, or "" if the pod should use the node's file unchanged. It takes the
-// address of the cluster's DNS server and the content of the node's file. Pass an empty address if the server does not listen on
-// port 53, because resolv.conf cannot specify a port.
+// ResolvConf returns the content of a pod's /etc/resolv.conf, or "" if the pod should use the node's resolv.conf unchanged.
+//
+// The argument server is the IP address of the cluster's DNS server. Pass "" if that server does not listen on port 53, because
+// resolv.conf cannot specify a port. The argument node is the content of the node's resolv.conf.
 func ResolvConf(p *spec.Pod, server, node string) string {
 	s := &p.Spec
 	cluster := s.ClusterDNS() && server != ""

@@ -192,7 +192,7 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 
 // bind listens on the same port for UDP and TCP.
 func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error) {
-	// Use IP_FREEBIND, because the bridge with this address may not exist yet.
+	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist yet.
 	free := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
 		if cerr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1) }); cerr != nil {
@@ -226,8 +226,9 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 	return packets, conns, nil
 }
 
-// listener closes its connections when a context is done or a write times out. This is needed because dns.Server has no write
-// timeout, and waits for all connections when it shuts down. A client that does not read could otherwise block the shutdown.
+// listener closes a connection when a write times out, and closes all connections when its context is done. dns.Server has no
+// write timeout, and waits for all connections when it shuts down. A client that does not read could otherwise block the
+// shutdown.
 type listener struct {
 	net.Listener
 	until context.Context
@@ -297,7 +298,7 @@ func (s *Server) allowed(from net.Addr) bool {
 	return err == nil && s.cfg.Allow(at.Addr().Unmap())
 }
 
-// resolve fills in reply from the cluster's names or from the upstream resolvers.
+// resolve fills in reply. It answers for the cluster's Services itself, and asks the upstream resolvers for all other names.
 func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	q := question.Question[0]
 	name := strings.ToLower(q.Name)

@@ -51,7 +51,7 @@ type Info struct {
 	PID int
 	// Addr is the TCP address in use.
 	Addr string
-	// Node is the node number, from 1 to 254. It is 0 unless Config.Loopback was set.
+	// Node is the number N in the pod addresses 127.77.N.x, from 1 to 254. It is 0 unless Config.Loopback was set.
 	Node int
 }
 
@@ -66,8 +66,9 @@ type Client struct {
 	page *supervisor.MappedPage
 }
 
-// Ensure connects to the data directory's guard, registers this process as the agent, and maps the fence page. It starts a guard
-// if none is running, and replaces a guard that does not respond. The caller must close the client.
+// Ensure connects to the guard for cfg.DataDir and registers this process as the agent. It also maps the shared memory with the
+// lease deadlines. It starts a guard if none is running, and replaces a guard that does not respond. The caller must close the
+// client.
 func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 	if !filepath.IsAbs(cfg.DataDir) || len(cfg.Argv) == 0 || !filepath.IsAbs(cfg.Argv[0]) {
 		return nil, fmt.Errorf("guard: data directory %q and argv %q: want absolute paths", cfg.DataDir, cfg.Argv)
@@ -87,7 +88,7 @@ func (c *Client) ensure(ctx context.Context) error {
 		if _, refused := errors.AsType[*refusedError](err); err == nil || refused {
 			return err
 		}
-		// Either no guard is running, or a stuck guard still owns the lock and must be killed.
+		// Either no guard is running, or it is stuck. Kill a stuck guard, because its file lock would keep a new guard from starting.
 		if rec, rerr := supervisor.ReadIdentity(filepath.Join(c.cfg.DataDir, guardFile)); rerr == nil && rec.Alive() {
 			if kerr := rec.Kill(); kerr != nil {
 				return kerr
@@ -114,7 +115,7 @@ func (e *refusedError) Is(target error) bool {
 	return ok && strings.Contains(e.text, errno.Error())
 }
 
-// connect registers this agent on a long-lived connection, and fetches the fence page over a second connection.
+// connect registers this agent with the guard and keeps that connection open. It also maps the shared memory with the lease deadlines.
 func (c *Client) connect(ctx context.Context) error {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -161,7 +162,7 @@ func (c *Client) connect(ctx context.Context) error {
 	}
 	c.conn, c.info, c.rec = conn, Info{PID: pid, Addr: f[2], Node: node}, rec
 	if c.page == nil || !c.page.Same(page) {
-		c.page = page // the old page stays mapped because other goroutines may still write to it
+		c.page = page // do not unmap the old shared memory, because other goroutines may still write to it
 	} else {
 		page.Close()
 	}
@@ -238,16 +239,16 @@ func (c *Client) Info() Info {
 	return c.info
 }
 
-// Page returns the node's fence page (the shared memory with the lease deadlines), mapped for writing. Do not cache the result,
-// because it can change when the guard is replaced. The new guard creates a new page if no supervisor has the old page open.
+// Page returns the shared memory with the lease deadlines, mapped for writing. Do not cache the result, because it can change
+// when the guard is replaced. A new guard reuses the old memory only if a supervisor still has it open.
 func (c *Client) Page() *supervisor.MappedPage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page
 }
 
-// Expired implements process.Fence. It reports whether a fenced pod's kill timer has fired. The slot is the pod's index in the
-// fence page.
+// Expired implements process.Fence. It reports whether a fenced pod has reached its kill deadline. The arguments are the pod's
+// FenceSlot and epoch.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -279,10 +280,11 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	}
 }
 
-// monitor blocks until the guard exits, the guard is stuck, or ctx is done. It detects an exit by EOF on its connection to the guard.
+// monitor blocks until the guard exits, the guard is stuck, or ctx is done. It kills a stuck guard.
 //
-// If the guard is outdated, monitor kills it so that it is replaced. It waits one ping interval first, to let the agent connect
-// to the coordinator. While the agent is connected, the coordinator does not need the guard.
+// If outdated is true, the guard runs an old binary, and monitor kills it so that it is replaced. It first waits for
+// pingInterval, to let the agent connect to the coordinator. While the agent is connected, the coordinator does not need the
+// guard.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec
@@ -336,7 +338,7 @@ func (c *Client) ping(ctx context.Context) error {
 	return err
 }
 
-// Close disconnects from the guard and unmaps the fence page. The guard keeps running.
+// Close disconnects from the guard and unmaps the shared memory with the lease deadlines. The guard keeps running.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -34,16 +34,17 @@ const (
 	defaultLinger = 30 * time.Second
 	// checkInterval is how often the guard checks the agent and the pods.
 	checkInterval = time.Second
-	// These constants limit the lifetime and the number of TCP connections that read the guard's status. If there are too many
-	// connections, the oldest is closed, since it has already received the status.
-	statusTimeout  = 500 * time.Millisecond
+	// statusTimeout limits the lifetime of a TCP connection that reads the guard's status.
+	statusTimeout = 500 * time.Millisecond
+	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection is
+	// closed, since it has already received the status.
 	maxStatusConns = 512
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
 	// are closed immediately.
 	maxClients = 1100
-	// numberPort is the UDP port that the guard binds on 127.77.N.0 to reserve the node number N.
+	// numberPort is the UDP port that the guard binds on 127.77.N.0. This reserves the pod addresses 127.77.N.x for its node.
 	numberPort = 7704
-	// MaxNode is the largest node number.
+	// MaxNode is the largest node number. With number N, a node's pods use the loopback addresses 127.77.N.x.
 	MaxNode = 254
 )
 
@@ -65,14 +66,15 @@ type server struct {
 	numberConn *net.UDPConn
 
 	statusMu sync.Mutex
-	// status is the cached status line. statusAt is the time at which the guard started to compute that line.
-	status   string
+	// status is the cached result of readStatus.
+	status string
+	// statusAt is when the last call of readStatus started.
 	statusAt time.Time
 }
 
-// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles the subcommand "guard",
-// and passes the other subcommands to supervisor.Main. The full command line is append(self, args...), and args[0] is the
-// subcommand.
+// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles "guard" itself, and
+// passes the other subcommands to supervisor.Main. The command line is split in two: self is the part before the subcommand, and
+// args starts with the subcommand.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -149,13 +151,13 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 	return l, s.self.Write(guardFile)
 }
 
-// pod is a pod's record together with its supervisor, which may be dead.
+// pod describes a pod and its supervisor, as stored in the data directory. The supervisor may be dead.
 type pod struct {
 	supervisor.PodRecord
 	sup supervisor.SupervisorRecord
 }
 
-// podCache caches the pod records of the data directory.
+// podCache caches the result of readPods.
 type podCache struct {
 	pods []pod
 	// modTime is the modification time of the pods directory at the last read. If it is zero, the directory is read again.
@@ -166,7 +168,7 @@ type podCache struct {
 // time, so the cache trusts only modification times that are at least this old.
 const mtimeGranularity = time.Second
 
-// list returns all pods. It rereads the records only if a pod directory was added, removed or recreated.
+// list returns all pods. It reuses the previous result unless the pods' directories may have changed.
 func (i *podCache) list() []pod {
 	now := time.Now()
 	fi, err := os.Stat(podsDir)
@@ -187,7 +189,8 @@ func (i *podCache) list() []pod {
 
 const podsDir = "pods"
 
-// readPods reads all pod records. The second result is false if a record is unreadable, usually because the pod is still being created.
+// readPods reads all pods from the data directory, and reports whether the list is complete. It skips a pod whose files are
+// unreadable, usually because the pod is still being created.
 func readPods() (pods []pod, complete bool) {
 	entries, err := os.ReadDir(podsDir)
 	if err != nil {
@@ -221,8 +224,8 @@ func liveSupervisors() (alive []supervisor.SupervisorRecord) {
 	return alive
 }
 
-// watch is the guard's main loop. It periodically calls enforce to kill expired pods. It returns the exit status when the guard
-// is stopped or no longer needed.
+// watch is the guard's main loop. It periodically calls enforce to kill fenced pods whose lease has expired. It returns the exit
+// status when the guard is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
@@ -247,11 +250,11 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce kills the fenced pods whose deadline has passed or whose supervisor has died. It handles only pods with a best-effort
-// fence, because the kernel kills the others.
+// enforce kills the fenced pods whose deadline has passed or whose supervisor has died. It handles only pods without a PID
+// namespace (FenceBestEffort), because the kernel kills the others.
 //
-// It first kills the supervisors of all affected pods, which stops most processes quickly. Then it does the slow search for the
-// remaining processes.
+// It first kills the supervisors of all affected pods, which stops most processes quickly. Then it searches for the remaining
+// processes, which is slow.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -309,7 +312,7 @@ func (s *server) listenLocked(addr string) error {
 	return nil
 }
 
-// serveStatus writes the status line to each TCP connection.
+// serveStatus writes a fence.GuardStatus, as one line of text, to each TCP connection.
 func (s *server) serveStatus(l net.Listener) {
 	l = (&connlimit.Limit{Total: maxStatusConns, Each: 1}).Listener(l)
 	for {
@@ -338,8 +341,8 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns a status line that was computed after the given time. Concurrent requests share one result, because
-// computing it reads the records of all pods.
+// cachedStatus returns the guard's status as one line of text, computed after the given time. Concurrent requests share one
+// result, because computing it reads files of every pod.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()
 	defer s.statusMu.Unlock()
@@ -367,8 +370,8 @@ func (s *server) readStatus() string {
 
 // serve handles requests from agents and supervisors on the Unix socket. Each request is one line:
 //
-//	page                             get the fence page's file descriptor
-//	agent PID START LOOPBACK LISTEN  register the agent; LOOPBACK is 1 if it needs a node number
+//	page                             get a file descriptor of the shared memory with the lease deadlines
+//	agent PID START LOOPBACK LISTEN  register the agent; LOOPBACK is 1 if its pods need loopback addresses
 //	ping                             check that the guard responds
 //
 // The response is one line, either "ok ..." or "error TEXT".
@@ -449,7 +452,8 @@ func pidText(r supervisor.SupervisorRecord) string {
 	return strconv.Itoa(r.PID) + " " + strconv.FormatUint(r.StartTime, 10)
 }
 
-// takeNumberLocked reserves the node number that this data directory used before, or else the lowest free number.
+// takeNumberLocked reserves a number N for the node's pod addresses 127.77.N.x. It prefers the number that the node had before,
+// and otherwise takes the lowest free one.
 func (s *server) takeNumberLocked() error {
 	try := make([]int, 0, MaxNode+1)
 	if b, err := os.ReadFile(numberFile); err == nil {

@@ -276,8 +276,8 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 	}
 }
 
-// This test cannot run in parallel. The test process acts as a supervisor, and the new guard looks for the fence page among its
-// open files. The guard could otherwise find the page of another test.
+// This test cannot run in parallel. The test process acts as a supervisor, so the new guard searches its open files for the
+// shared memory with the lease deadlines. The guard could otherwise find the memory of another test.
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
 	changed := make(chan error, 8)
@@ -349,7 +349,8 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	}
 }
 
-// pageHolder registers the test process as a supervisor, so that a new guard can recover the fence page from it.
+// pageHolder registers the test process as a supervisor. A new guard can then get the shared memory with the lease deadlines from
+// this process.
 func pageHolder(t *testing.T, dir string) {
 	t.Helper()
 	self, err := os.FindProcess(os.Getpid())
@@ -486,7 +487,7 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	if none := ensure(t, t.TempDir()); none.Info().Node != 0 {
 		t.Errorf("number %d without loopback", none.Info().Node)
 	}
-	stop(t, before) // this frees a lower number, but the other guard must keep its own number
+	stop(t, before) // this frees a lower node number, but the other guard must keep its own
 	for number := b.Info().Node; ; {
 		stop(t, dir)
 		again := ensure(t, dir, loopback).Info().Node

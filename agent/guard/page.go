@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// openPage returns a file descriptor of the fence page. It reuses the page of a live supervisor, or else creates a new page.
+// openPage returns a file descriptor of the shared memory with the lease deadlines. It reuses the memory that a live supervisor
+// has open, or else creates it.
 func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
@@ -26,7 +27,7 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("ftruncate", err)
 	}
-	// Forbid changes of the size, because truncation would crash every process that has mapped the page.
+	// Forbid changes of the size, because truncation would crash every process that has mapped this memory.
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("seal page", err)
@@ -34,8 +35,8 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	return fd, nil
 }
 
-// pageOf opens a supervisor's fence page through /proc/PID/fd, which also works for a suspended process. It returns -1 if the
-// supervisor has no page.
+// pageOf opens the shared memory from which a supervisor reads its lease deadline. It uses /proc/PID/fd, which also works for a
+// suspended process. It returns -1 if the supervisor has no such memory open.
 func pageOf(s supervisor.SupervisorRecord) int {
 	dir := "/proc/" + strconv.Itoa(s.PID) + "/fd"
 	d, err := os.Open(dir)

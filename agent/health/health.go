@@ -17,11 +17,13 @@ type Container struct {
 	// StartedAt must come from the same clock as the other times passed to the Tracker.
 	StartedAt time.Time
 	Running   bool
-	// Started is true once the container has completed its startup. Liveness and readiness probes then run, and the startup probe stops.
+	// Started is true once the container has passed its startup probe, if it has one. Liveness and readiness probes run only from
+	// then on.
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running, so the container can recover.
+	// Deferred means that the liveness probe has failed, but the restart limiter makes the restart wait. The probe keeps running,
+	// so the container can recover.
 	Deferred bool
 }
 
@@ -48,7 +50,7 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 //
 // For a new container instance, it resets the counters, resumes a paused probe, and sets the initial verdict for this kind of
 // probe (rules 5.2.4 and 5.3). If the instance was started before the agent restarted, the initial verdict is unknown (11.2). If
-// the container is not running, the verdict is failure (5.2.6).
+// the container has exited, the verdict becomes failure, unless the probe is paused (5.2.6).
 func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if f.Instance != t.container.Instance {
@@ -91,8 +93,8 @@ func (t *Tracker) Open(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Enabled reports whether the probe is active. The container must be running, and the probe must not be paused (rule 5.2.5). A
-// startup probe is active only until the container has started, and the other probes only afterwards (5.2.9).
+// Enabled reports whether the probe is active. The container must be running, and Observe must not have paused the probe (rule
+// 5.2.5). A startup probe is active only while Container.Started is false, and the other probes only while it is true (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
@@ -104,8 +106,10 @@ func (t *Tracker) Enabled() bool {
 func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
 
 // Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
-// reaches the threshold (rules 5.2.11 to 5.2.13). A liveness probe pauses after a failing verdict, and a startup probe pauses
-// after any verdict. The pause lasts until the next container instance starts.
+// reaches the threshold (rules 5.2.11 to 5.2.13).
+//
+// A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart is
+// deferred. A paused probe resumes with the next container instance.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	if r == spec.ResultUnknown || t.paused {
 		return false // the result is discarded (rule 4.3)
@@ -135,7 +139,7 @@ func (t *Tracker) Verdict() spec.Result { return t.verdict }
 // Since returns the time at which the current verdict was reached.
 func (t *Tracker) Since() time.Time { return t.since }
 
-// RunLength returns how many times in a row the probe has had its latest result.
+// RunLength returns how many times in a row the probe has had its latest result. It is reset to 0 when Observe pauses the probe.
 func (t *Tracker) RunLength() int32 { return t.run }
 
 // Instance returns the ID of the newest instance.

@@ -21,12 +21,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The file has a one-page header followed by a ring of blocks. When all blocks are full, the oldest block is overwritten.
+// The history file has a 4 KiB header followed by a ring of blocks. When all blocks are full, the oldest block is overwritten.
 //
-// Each block can be read alone, because it contains all texts and probes that its attempts refer to. A block starts with a
-// sequence number and a commit word. The commit word contains the length and checksum of the block's records. It is written last
-// and atomically, so a killed process loses at most one attempt. The checksum detects blocks that were only partly written when
-// the machine crashed.
+// A block contains records for probe attempts, and for all strings and probe IDs that these attempts refer to. Each block can
+// therefore be read alone.
+//
+// A block starts with its sequence number, length and checksum. After an attempt is appended, one atomic write updates the length
+// and checksum. A killed process therefore loses at most one attempt. The checksum detects blocks that were only partly written
+// when the machine crashed.
 const (
 	fileVersion = 1
 	pageBytes   = 4 << 10
@@ -45,16 +47,19 @@ var fileMagic = [8]byte{'m', 'u', 's', 't', 'e', 'r', 'H', '\n'}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Record types and sizes.
+// The types and sizes of the records in the history file.
 const (
-	recordText    = 1 // a string with a uint16 length prefix; text records are numbered from firstText
-	recordProbe   = 2 // two uint32 references to text records (pod UID, container) and the probe kind; numbered from 0
+	// A text record is a string with a uint16 length prefix. In each block, these records are numbered from firstText.
+	recordText = 1
+	// A probe record contains the pod UID and container name, as uint32 numbers of text records, and the probe kind. In each
+	// block, probe records are numbered from 0.
+	recordProbe   = 2
 	recordAttempt = 3
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
 	// durations (elapsed, CPU, lag), and one byte for outcome and result.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1
 	probeBytes   = 1 + 2*4 + 1
-	firstText    = 2 // the text numbers 0 and 1 are reserved for noOutput and lostOutput
+	firstText    = 2 // number of a block's first text record; 0 and 1 are noOutput and lostOutput
 	// maxText limits the length of a text record.
 	maxText = MaxOutput
 )
@@ -219,7 +224,7 @@ func (h *File) scan() bool {
 	for i := range h.allocated {
 		b := h.block(i)
 		n := binary.LittleEndian.Uint64(b)
-		if n == 0 || binary.LittleEndian.Uint64(b[8:]) == 0 { // unused, or never committed
+		if n == 0 || binary.LittleEndian.Uint64(b[8:]) == 0 { // the block is unused, or its header was never completed
 			continue
 		}
 		if _, ok := verifyBlock(b); !ok {
@@ -281,7 +286,7 @@ func (h *File) nextBlock() bool {
 	return true
 }
 
-// grow allocates disk space for more blocks, so that writes to the mapping cannot fail on a full disk.
+// grow allocates disk space for more blocks in advance, so that writes to the mapped memory cannot fail on a full disk.
 func (h *File) grow() error {
 	from := int64(pageBytes + h.allocated*blockBytes)
 	more := min(h.blocks-h.allocated, growBytes/blockBytes)
@@ -365,8 +370,9 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text returns the number of the text record for s in the current block, and adds the record if it is missing. A block stores at
-// most maxTexts bytes of probe output. If s is probe output and does not fit, the result is lostOutput.
+// text stores s in the current block b, unless it is already there, and returns the number that identifies s in that block. The
+// argument output is true if s is probe output. A block stores at most maxTexts bytes of output; beyond that, text returns
+// lostOutput.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -410,9 +416,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older returns a probe's attempts from one block, and that block's sequence number. It picks the newest block whose number is
-// less than the first argument. If that argument is 0, it picks the newest block of all. The returned number is 0 if there is no
-// such block.
+// older returns a probe's attempts from one block of the file, and that block's sequence number. It picks the newest block with
+// number < below, or the newest of all if below == 0. It returns the number 0 if there is no such block.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -294,7 +294,7 @@ func TestFullDiskOverwritesOldestAttempts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	f.f.Close() // make further allocation fail
+	f.f.Close() // the file can no longer grow, as on a full disk
 	const total = 3 * growBytes / attemptBytes
 	for i := range total {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0)})

@@ -16,8 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// whileFollowing runs f while a Follow call watches the probes of pod "u". Every batch except the first is blocked until f sends
-// on the gate channel or closes it.
+// whileFollowing runs f while a Follow call watches the probes of pod "u". From its second call on, Follow's callback blocks
+// until f sends on the channel gate or closes it.
 func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

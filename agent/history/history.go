@@ -15,13 +15,13 @@ const (
 	// RingSize is the number of attempts per probe that are kept in memory.
 	RingSize = 32
 	// MaxOutput limits the stored output of one attempt, in bytes.
-	//
-	// MaxOutputs limits the total size of all distinct outputs in memory, in bytes.
-	MaxOutput, MaxOutputs = 1 << 10, 16 << 20
+	MaxOutput = 1 << 10
+	// MaxOutputs limits the total size of all distinct probe outputs in memory, in bytes.
+	MaxOutputs = 16 << 20
 )
 
-// History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for it. The outputs of all probes
-// use up to MaxOutputs bytes more. History is safe for concurrent use.
+// History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for it. In addition, the outputs of
+// all probes together use up to MaxOutputs bytes. History is safe for concurrent use.
 type History struct {
 	mu        sync.Mutex
 	rings     map[spec.ProbeID]*ring
@@ -117,7 +117,7 @@ func (h *History) recent(id spec.ProbeID, n int) []spec.Attempt {
 	return out
 }
 
-// Forget removes a probe from memory. Its attempts remain in the file.
+// Forget removes a probe from memory. Its attempts remain in the history file.
 func (h *History) Forget(id spec.ProbeID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -41,8 +41,9 @@ type ring struct {
 	entries []entry
 	// instances lists the instance IDs that entries refer to, oldest first.
 	instances []string
-	// cpu is the sum of the CPU times of all measured attempts. ring.measured is the number of these attempts.
-	cpu      time.Duration
+	// cpu is the total CPU time of the probe's attempts, including those that were overwritten.
+	cpu time.Duration
+	// measured is the number of attempts whose CPU time was known and added to cpu.
 	measured uint32
 	next     uint8
 }
@@ -90,7 +91,7 @@ func (r *ring) trim() {
 	}
 }
 
-// outputs is a reference-counted table that stores each distinct output once.
+// outputs is a reference-counted table that stores each distinct probe output once.
 type outputs struct {
 	numbers map[string]uint32
 	slots   []slot
@@ -103,14 +104,14 @@ type slot struct {
 	uses int
 }
 
-// Each stored output is identified by a number, starting at firstSlot. The two lower numbers mean that the output was empty or
-// was dropped.
+// Each stored probe output is identified by a number, starting at firstSlot. noOutput stands for an empty output, and lostOutput
+// for one that was dropped for lack of space.
 const (
 	noOutput, lostOutput uint32 = 0, 1
 	firstSlot            uint32 = 2
 )
 
-// LostOutput replaces an output that was dropped for lack of space.
+// LostOutput is shown in place of a probe's output that was dropped for lack of space.
 const LostOutput = "(not kept: this node's storage for probe output is full)"
 
 func (o *outputs) intern(text string) uint32 {

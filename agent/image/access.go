@@ -12,8 +12,8 @@ type access []string
 
 const (
 	everyone = "*"
-	// maxAccessKeys limits the length of an access list, which grows with each new password. Dropping an old key is harmless: a
-	// pod that uses the key just pulls the image again.
+	// maxAccessKeys limits the length of an access list, which grows with each new registry password. Dropping an old entry is
+	// harmless: a pod with that password just pulls the image again.
 	maxAccessKeys = 64
 )
 

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// maxArchiveFiles and maxArchiveName limit the number of files in an archive and the length of each name. All names are kept
-	// in memory.
+	// maxArchiveFiles limits the number of files in an image archive, because all their names are kept in memory.
 	maxArchiveFiles = 50_000
-	maxArchiveName  = 512
+	// maxArchiveName limits the combined length of a file's name and link target. Files above the limit are skipped.
+	maxArchiveName = 512
 	// maxArchiveLinks limits how many links are followed to open a file in an archive. "docker save" uses links for duplicate
 	// layers, but one step is enough for those.
 	maxArchiveLinks = 8

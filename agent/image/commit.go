@@ -26,7 +26,7 @@ type naming struct {
 	imported bool
 }
 
-// changes returns the index entries to add or update, so that the name n refers to the given image ID.
+// changes returns the entries of index.Names to add or update, so that the name n refers to the given image ID.
 func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEntry {
 	changed := map[string]nameEntry{}
 	byDigest := n.ref.Repository() + "@" + n.digest
@@ -44,13 +44,15 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		set(byDigest, false) // only the tag protects an imported image from garbage collection, not the digest
+		// Mark only the tag as imported. If the tag moves to another image, the old image can then be garbage-collected.
+		set(byDigest, false)
 	}
 	set(n.ref.String(), n.imported)
 	return changed
 }
 
-// commit adds an image to the index. The layers must be unpacked, and the caller must hold a reference to each.
+// commit adds an image and its name to the store's index. The layers must be unpacked, and the caller must have retained them
+// with retainChain.
 func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, name naming) (container.Image, error) {
 	var rec *record
 	if _, release, err := s.Acquire(meta.id); err == nil {

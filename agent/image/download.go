@@ -24,7 +24,8 @@ const (
 	retryDelay       = 200 * time.Millisecond
 )
 
-// downloadKey identifies a shared download. It includes the registry, so that a slow registry can't delay pulls from other registries.
+// downloadKey identifies a download that several pulls can share. It includes the registry, so that a slow registry can't delay
+// pulls from other registries.
 type downloadKey struct {
 	host   string
 	digest v1.Hash
@@ -35,8 +36,9 @@ type downloadKey struct {
 // leaveDownload, that call cancels the download and waits for its goroutine to exit.
 type download struct {
 	key downloadKey
-	// The registry session and the access keys are those of the pull that started the download.
-	session  *registry.Session
+	// session is the registry connection of the pull that started the download.
+	session *registry.Session
+	// keys lists who may use the downloaded layer.
 	keys     access
 	cancel   context.CancelFunc
 	received atomic.Int64
@@ -64,7 +66,8 @@ func (d *download) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// joinDownloadLocked returns the shared download of the blob, starting it if necessary. The caller must call leaveDownload afterwards.
+// joinDownloadLocked returns a download of the blob. It shares another pull's download if it may, and otherwise starts a new one.
+// The caller must call leaveDownload afterwards.
 func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 	s, key := p.store, downloadKey{p.ref.Host, blob.Digest, blob.Size}
 	for _, d := range s.downloads[key] {
@@ -139,8 +142,8 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add queues a download. The download starts in a new goroutine when fewer than parallelDownloads others are running. If ctx ends
-// before that, run() is still called, without further waiting.
+// add calls run in a new goroutine, once the earlier downloads have started and fewer than parallelDownloads are running. If ctx
+// ends first, run is called immediately.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started

@@ -47,7 +47,7 @@ func (s *Store) watchImports(ctx context.Context) {
 }
 
 // scanImports loads the new archives in the import directory. It skips an archive that has changed since the last scan, because
-// the file may be incomplete. Pass the result of each call to the next call. The first call takes nil, and loads all new archives
+// the file may be incomplete. The argument previous is the result of the previous call. If it is nil, all new archives are loaded
 // immediately.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
@@ -102,7 +102,7 @@ func fingerprint(root string) string {
 		root = target
 	}
 	var files, bytes, changed int64
-	// errors are ignored here, and reported when the archive is imported
+	// Ignore errors here. They are reported when the archive is imported.
 	_ = filepath.Walk(root, func(_ string, info fs.FileInfo, err error) error {
 		if err == nil {
 			bytes, changed = bytes+info.Size(), max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())

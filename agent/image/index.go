@@ -19,27 +19,28 @@ import (
 
 const (
 	indexVersion = 1
-	// serialBase is the base in which serial numbers are written to form layer names. container.Layers limits a name to 6
-	// characters, which in base 36 gives two billion names.
+	// serialBase is the numeric base of layer names, which are serial numbers. container.Layers limits a name to 6 characters,
+	// which in base 36 gives two billion names.
 	serialBase = 36
 )
 
-// index is the content of index.json.
+// index lists the stored images and their names. It is the content of index.json.
 type index struct {
 	Version int
 	// Serial is the last serial number that was used to name a file or directory in layers/.
 	Serial int64
-	// These maps are keyed by image ID (Images) and by full image reference (Names).
+	// Images is keyed by image ID.
 	Images map[string]*record
-	Names  map[string]nameEntry
-	// Imports stores the fingerprint of each archive that was loaded from the import directory.
+	// Names is keyed by full image reference, with a tag or a digest.
+	Names map[string]nameEntry
+	// Imports maps the name of each archive that was loaded from the import directory to its fingerprint, which changes with the file.
 	Imports map[string]string
 }
 
 // record is a stored image.
 type record struct {
-	// ConfigFile is the name of the image's configuration file in layers/. An image without this file counts as removed. This
-	// makes it possible to remove an image when the disk is too full to write a new index.
+	// ConfigFile is the name of the image's configuration file in layers/. Deleting this file removes the image, even if
+	// index.json still lists it. That also works on a full disk, where index.json cannot be rewritten.
 	ConfigFile string
 	// Layers lists the image's layers, lowest first.
 	Layers   []*layer
@@ -55,13 +56,13 @@ type nameEntry struct {
 	// manifests.
 	Digest string
 	Access access
-	// Imported protects the image from garbage collection.
+	// Imported is true if the name came from an archive instead of a registry. Garbage collection then keeps the image.
 	Imported bool
 }
 
 func (s *Store) indexFile() string { return filepath.Join(s.cfg.Dir, "index.json") }
 
-// load reads the index and drops images whose files are missing.
+// load reads index.json and drops the images whose files are missing.
 func (s *Store) load() error {
 	s.index = index{Version: indexVersion, Images: map[string]*record{}, Names: map[string]nameEntry{}, Imports: map[string]string{}}
 	data, err := os.ReadFile(s.indexFile())
@@ -108,7 +109,7 @@ func (s *Store) dropLocked(id string) {
 	s.dirty = true
 }
 
-// update applies a change to a copy of the index, and writes the copy to disk. Readers see the change only after the write is
+// update applies a change to a copy of s.index, and writes the copy to disk. Readers see the change only after the write is
 // durable. The caller must hold writeMu.
 func (s *Store) update(change func(*index)) error {
 	s.mu.Lock()
@@ -131,7 +132,7 @@ func (s *Store) update(change func(*index)) error {
 	return nil
 }
 
-// flush saves pending changes that are safe to lose in a crash, such as last-used times.
+// flush writes index.json if s.index has unsaved changes. Such changes, for example last-used times, are safe to lose in a crash.
 func (s *Store) flush() {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

@@ -15,10 +15,12 @@ import (
 // identified by its chain ID, a hash of this layer and all lower layers. Store.mu protects the fields.
 type layer struct {
 	ChainID string
-	// Name and SizeBytes are set once, when the layer is unpacked. Access is empty until then.
-	Name      string
+	// Name is the layer's directory in layers/. It is set once, when the layer is unpacked.
+	Name string
+	// SizeBytes is the unpacked size. It is set together with Name.
 	SizeBytes int64
-	Access    access
+	// Access lists who may reuse the layer. It is empty until the layer is unpacked.
+	Access access
 
 	// refs counts the images and the running pulls that need the layer.
 	refs int
@@ -36,7 +38,8 @@ func topFirst(layers []*layer) []string {
 	return names
 }
 
-// retainLocked adds a reference to the stored layer that has the same chain ID as l. If there is no such layer, it stores l.
+// retainLocked returns the known layer with the same ChainID as l, and increments its reference count. If there is no such layer,
+// it first adds l to s.layers.
 func (s *Store) retainLocked(l *layer) *layer {
 	if s.layers[l.ChainID] == nil {
 		l.unpacking = make(chan struct{}, 1)
@@ -88,10 +91,10 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last of the given layers, and adds the keys to that layer's access list.
+// unpackTop unpacks the last layer in chain. The argument keys lists who may use the layer, and is added to layer.Access.
 //
-// If the layer is already stored but the keys give no access to it, the caller must prove that it has the content. The blob is
-// then unpacked only to verify it, and the new copy is discarded.
+// The layer may already be stored as part of a private image that keys gives no access to. The caller must then prove that it has
+// the content. In that case blob is unpacked only to verify it, and the new copy is discarded.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

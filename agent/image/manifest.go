@@ -24,7 +24,7 @@ const (
 	maxLayers = 500
 	// maxLayerBytes limits the size of a layer, so that the sum of all layer sizes cannot overflow.
 	maxLayerBytes = 1 << 40
-	// maxManifests limits the manifests and nested indexes that are read to find one image.
+	// maxManifests limits how many manifests and OCI image indexes are read to find one image.
 	maxManifests = 16
 )
 
@@ -40,7 +40,7 @@ type source interface {
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
 }
 
-// manifest is an image manifest or an index, in the format of OCI or Docker.
+// manifest is an image manifest or a multi-platform image index, in the format of OCI or Docker.
 type manifest struct {
 	SchemaVersion     int
 	Config            *v1.Descriptor
@@ -51,8 +51,9 @@ type manifest struct {
 type metadata struct {
 	id     string
 	config container.ImageConfig
-	// Both slices have one entry per layer, and there is at least one layer. A blob of size 0 does not have to be fetched.
-	blobs   []v1.Descriptor
+	// blobs describes the layers to fetch, lowest first. There is at least one. A blob of size 0 does not have to be fetched.
+	blobs []v1.Descriptor
+	// diffIDs contains the digest of each blob's uncompressed content.
 	diffIDs []string
 }
 
@@ -87,8 +88,8 @@ func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata,
 	return meta, digestOf(data), err
 }
 
-// choose resolves the index entry that best fits this node's platform. It prefers the oldest CPU variant, which is the most
-// compatible. Entries without a platform are tried last.
+// choose picks the entry of an OCI image index that best fits this node's platform, and resolves it. It prefers the oldest CPU
+// variant, which is the most compatible. Entries without a platform are tried last.
 func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metadata, string, error) {
 	var matching, unlabelled []v1.Descriptor
 	var others []string
@@ -115,7 +116,7 @@ func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metada
 	return nil, "", mismatch
 }
 
-// isImage reports whether an entry of an index is an image or another index. It returns false for attestations and signatures.
+// isImage reports whether an entry of an OCI image index is an image or another index. It returns false for attestations and signatures.
 func isImage(d v1.Descriptor) bool {
 	return (d.MediaType.IsImage() || d.MediaType.IsIndex()) && (d.ArtifactType == "" || isConfigType(d.ArtifactType)) &&
 		d.Annotations["vnd.docker.reference.type"] == "" && (d.Platform == nil || d.Platform.OS != "unknown")

@@ -43,14 +43,14 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys are added to the access lists of the layers that this pull downloads.
+	// keys lists who may reuse the layers that this pull downloads.
 	keys access
 
 	meta *metadata
 	// downloads has one entry per layer. An entry is nil if the layer needs no download or has already been unpacked.
 	downloads []*download
 	queue     downloadQueue
-	// finished is the pull's progress, excluding downloads that are still running.
+	// finished is the pull's progress, counting only the layers that are already unpacked.
 	finished container.PullProgress
 }
 
@@ -73,7 +73,8 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	defer s.release(layers)
 	missing := p.startDownloads(layers)
 	defer func() {
-		for _, d := range slices.Backward(p.downloads) { // reverse order, or cancelling one download would start the next in the queue
+		// Cancel in reverse order. Otherwise each cancellation would let the next queued download start.
+		for _, d := range slices.Backward(p.downloads) {
 			s.leaveDownload(d)
 		}
 	}()
@@ -91,8 +92,8 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// heldKeys returns the access keys that let this pull reuse stored layers. They include the repository's name, because the
-// registry has just granted access to that repository.
+// heldKeys returns this pull's access rights, which decide whether it may reuse a stored layer. They include the repository's
+// name, because the registry has just granted access to that repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
 // startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes

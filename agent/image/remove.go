@@ -43,8 +43,8 @@ func (s *Store) Remove(_ context.Context, name string) error {
 	return err
 }
 
-// removeName removes the named image from the index and returns its record. If name is one of several tags of the image, it
-// removes only that tag and returns nil.
+// removeName removes the named image from s.index and returns it, so that the caller can delete its files. If name is one of
+// several tags of the image, it removes only that tag and returns nil.
 func (s *Store) removeName(name string) (*record, error) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -91,7 +91,7 @@ func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	return matches[0], "", nil
 }
 
-// deleteImage deletes the files of an image that was removed from the index. It deletes the configuration file first. After a
+// deleteImage deletes the files of an image that was removed from s.index. It deletes the configuration file first. After a
 // crash, an image without that file is ignored, so its half-deleted layers are never used.
 func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	if err := os.Remove(s.path(rec.ConfigFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -143,7 +143,8 @@ func (s *Store) collect(targetPercent float64) bool {
 	return images > 0
 }
 
-// dropLeastRecentlyUsed removes the least recently used image from the index and returns it. It returns nil if no image may be collected.
+// dropLeastRecentlyUsed removes the least recently used image from s.index and returns it. It skips images that are imported, in
+// use, or were used within minUnused. It returns nil if no other image exists.
 func (s *Store) dropLeastRecentlyUsed() *record {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

@@ -34,9 +34,10 @@ import (
 type Config struct {
 	// Dir is the store's directory. It is created with mode 0700. Only one Store may use it at a time.
 	Dir string
-	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is the path of a Docker config.json,
-	// whose credentials are used for all pods.
-	RegistryConfig, RegistryAuth string
+	// RegistryConfig is a directory with registry settings, in containerd's layout HOST/hosts.toml.
+	RegistryConfig string
+	// RegistryAuth is the path of a Docker config.json, whose credentials are used for all pods.
+	RegistryAuth string
 	// InsecureRegistries lists the registries that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just
 	// HOST to allow all ports.
 	InsecureRegistries []string
@@ -52,7 +53,7 @@ type Store struct {
 	registry  *registry.Client
 	changes   chan struct{}
 	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
-	// slow, so it is called from Run and not from New.
+	// slow, so New leaves it to Run or to the first pull or import.
 	deleteLeftovers func()
 
 	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
@@ -61,7 +62,7 @@ type Store struct {
 
 	mu    sync.Mutex
 	index index
-	// dirty means that the index has changes that are not in its file.
+	// dirty means that index has changes that are not yet saved in index.json.
 	dirty bool
 	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
 	layers    map[string]*layer

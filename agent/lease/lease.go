@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// MaxSlots is the highest slot number. Slot 0 is the page's header.
+// MaxSlots is the number of fenced pods that fit on a Page. Their slots are numbered from 1, because slot 0 is the header.
 const MaxSlots = 1023
 
 // ackWait limits how long Slot waits for the coordinator to acknowledge a renewal, which gives a new pod its first deadline. The
@@ -32,18 +32,19 @@ var (
 	// ErrNotAssigned means that the current session has not assigned the binding, or that too little time is left before the
 	// binding's deadline to start the pod.
 	ErrNotAssigned = errors.New("not assigned by the current session")
-	// ErrNoSlot means that every slot is taken.
+	// ErrNoSlot means that the node already has MaxSlots fenced pods.
 	ErrNoSlot = fmt.Errorf("all %d slots of the fence page are taken", MaxSlots)
 )
 
-// Page is the fence page, implemented by supervisor.MappedPage. Times are readings of CLOCK_BOOTTIME.
+// Page is the fence page: shared memory that holds the lease deadline of each fenced pod in a numbered slot. Times are readings
+// of CLOCK_BOOTTIME. supervisor.MappedPage implements it.
 type Page interface {
 	// Assign reserves a slot for the binding with the given epoch, and clears the slot's deadline. If epoch is 0, it frees the slot.
 	Assign(slot int, epoch int64)
 	SetDeadline(slot int, at time.Duration)
 	// Deadline returns the slot's deadline, or 0 if the slot belongs to another epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed returns an upper bound for the time at which the kill timer of the slot's supervisor fires.
+	// Armed returns the latest time at which the supervisor's timer will kill the pod in the given slot.
 	Armed(slot int) time.Duration
 	// Latest returns the maximum of Deadline and Armed over all slots.
 	Latest() time.Duration
@@ -53,9 +54,9 @@ type Page interface {
 type Config struct {
 	// Dir is an existing directory in which the session number is stored.
 	Dir string
-	// Here identifies the current boot and the location of the data directory. Its Instance is ignored.
+	// Here identifies the machine's current boot and the location of the data directory. Here.Instance is ignored.
 	Here fence.Incarnation
-	// Page returns the current fence page. The page changes if the guard is replaced while no supervisor is running.
+	// Page returns the shared memory with the lease deadlines. A new guard replaces this memory, but only if no supervisor is running.
 	Page func() Page
 	// Now reads CLOCK_BOOTTIME.
 	Now func() time.Duration
@@ -63,7 +64,7 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the fence page on which the slot was assigned. It may no longer be the current page.
+	// page is the shared memory in which slot was reserved. A new guard may have replaced it since then.
 	page Page
 }
 
@@ -78,7 +79,7 @@ type Lease struct {
 	moved       bool
 	slots       map[fence.Binding]*fencedPod
 	taken       [MaxSlots + 1]bool
-	// acked is closed at the next acknowledgement.
+	// acked is closed when the coordinator next acknowledges a renewal.
 	acked chan struct{}
 }
 
@@ -106,8 +107,8 @@ func Instance(dir string) (string, error) {
 	return id.Instance, err
 }
 
-// New returns a Lease that continues from the stored session number. If the data directory is new, copied or moved, New gets a
-// fresh ID from newInstance. A copy must not reuse the old ID, because the original agent may still be running.
+// New returns a Lease that continues from the stored session number. If the data directory is new, copied or moved, New calls
+// newInstance for a new agent instance ID. A copy must not reuse the old ID, because the original agent may still be running.
 func New(cfg Config, newInstance func() string) (*Lease, error) {
 	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())
@@ -123,7 +124,7 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 	}
 	if err != nil || l.moved {
 		l.incarnation.Instance = newInstance()
-		// Start at a random number, so that two instances of a node do not use the same session numbers.
+		// Start at a random number, so that two agents with the same node name do not use the same session numbers.
 		l.session = rand.Int64N(1 << 40)
 		return l, l.save(l.session)
 	}
@@ -137,7 +138,7 @@ func (l *Lease) Incarnation() fence.Incarnation { return l.incarnation }
 // Moved reports whether the data directory was copied or moved since its last use.
 func (l *Lease) Moved() bool { return l.moved }
 
-// save writes the session record atomically and durably. It works on a full disk, because it reuses the space of an older version.
+// save writes sessionFile atomically and durably. It works on a full disk, because it reuses the space of an earlier copy of the file.
 func (l *Lease) save(session int64) error {
 	b, err := json.Marshal(sessionRecord{
 		Instance: l.incarnation.Instance, Session: session,
@@ -185,8 +186,8 @@ func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = make(chan struct{})
 }
 
-// putLocked writes the binding's deadline, if there is one, to the fence page. If the page was replaced, putLocked first assigns
-// the same slot on the new page. That is safe because a page is only replaced while no supervisor is running.
+// putLocked writes the binding's deadline, if there is one, to shared memory. If the memory was replaced, putLocked first
+// reserves the same slot again. That is safe because the memory is only replaced while no supervisor is running.
 func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	page := l.cfg.Page()
 	if page != h.page {
@@ -199,7 +200,7 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 }
 
 // Assign adds fenced bindings to the session's assignments. If full is true, the bindings replace all earlier assignments. New
-// bindings get their deadline with the next acknowledgement.
+// bindings get their deadline when the coordinator acknowledges a later renewal.
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,9 +219,9 @@ func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.forgetLocked()
 }
 
-// Slot returns a binding's slot on the fence page. The binding must be assigned, and its deadline must leave enough time to start
-// the pod. If necessary, Slot waits up to ackWait for an acknowledgement to extend the deadline. The binding keeps its slot until
-// Release is called.
+// Slot returns the number of the slot that holds a binding's deadline in shared memory. The current session must have assigned
+// the binding, and the deadline must leave enough time to start the pod. If necessary, Slot waits up to ackWait for a renewal to
+// extend the deadline. The binding keeps its slot until Release is called.
 func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
 	wait := time.NewTimer(ackWait)
 	defer wait.Stop()
@@ -260,7 +261,8 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		return h.slot, nil, nil
 	}
 	for i := 1; i <= MaxSlots; i++ {
-		// If a slot has a running kill timer, it may belong to a supervisor that the agent has not adopted yet.
+		// Skip a slot whose kill timer is still running. It may belong to a pod from before the agent restarted, for which Adopt
+		// has not been called yet.
 		if l.taken[i] || page.Armed(i) > now {
 			continue
 		}
@@ -273,7 +275,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 	return 0, nil, ErrNoSlot
 }
 
-// Adopt registers the slot of a pod that is already running. The pod keeps the deadline that is on the page.
+// Adopt registers a pod that kept running while the agent restarted. The pod keeps its slot and its deadline in shared memory.
 func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -284,7 +286,7 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	page := l.cfg.Page()
 	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
-		h.page = nil // the page has no deadline for this epoch, so putLocked must assign the slot first
+		h.page = nil // shared memory has no deadline for this pod, so make putLocked reserve the slot again
 	}
 	l.taken[slot], l.slots[b] = true, h
 	l.holder.Adopt(b, page.Deadline(slot, epoch))
@@ -298,7 +300,7 @@ func (l *Lease) Live(uid string, epoch int64) bool {
 	return h != nil && l.cfg.Page().Deadline(h.slot, epoch) > l.cfg.Now()
 }
 
-// Release frees a binding's slot. Call it only after all processes of the pod have exited.
+// Release frees the slot that holds a binding's deadline. Call it only after all processes of the pod have exited.
 func (l *Lease) Release(uid string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -322,8 +324,8 @@ func (l *Lease) forgetLocked() {
 	}
 }
 
-// Longest returns the longest time that any fenced pod on this node may still run. It includes armed kill timers and pods that
-// have not been adopted yet.
+// Longest returns how much longer any fenced pod on this node can run without a renewal. It also considers the supervisors' kill
+// timers, and pods for which Adopt has not been called yet.
 func (l *Lease) Longest() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

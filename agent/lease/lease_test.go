@@ -42,7 +42,7 @@ const (
 	ttl = 10 * time.Second
 )
 
-// fixture is a Lease with a fake page and a fake clock.
+// fixture is a Lease with a fakePage and a fake clock.
 type fixture struct {
 	*Lease
 	t    *testing.T
@@ -113,7 +113,7 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
-		then  fence.Incarnation // zero for an older agent that recorded no location
+		then  fence.Incarnation // where the data directory was before; zero if an older agent did not record it
 		now   fence.Incarnation
 		moved bool
 	}{

@@ -41,7 +41,7 @@ func TestAdoptIgnoresDuplicatePodsAndSlots(t *testing.T) {
 }
 
 func TestAdoptedPodGetsDeadlineOnNewPage(t *testing.T) {
-	b := newFixture(t) // the page is empty, as after a reboot
+	b := newFixture(t) // the shared memory with the lease deadlines is empty, as after a reboot
 	b.Adopt(web.UID, web.Epoch, 3)
 	b.session(web)
 	if got := b.slot(web); got != 3 || b.page.Deadline(got, web.Epoch) == 0 {

@@ -25,7 +25,8 @@ func InNamespace(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			runtime.UnlockOSThread() // only on success: Go terminates a locked thread instead of reusing it
+			// Unlock only a thread that is back in its own namespace. Go terminates a thread that stays locked.
+			runtime.UnlockOSThread()
 		}
 		done <- err
 	}()

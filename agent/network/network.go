@@ -1,11 +1,11 @@
 // Package network allocates pod IP addresses. The source of the addresses depends on the node:
 //
 //   - With the host-gw pod network (the "flat" network), they come from the node's pod CIDR.
-//   - On a loopback node they are 127.77.NODE.1 to 250, followed by the same ranges in 127.76, 127.75 and 127.74.
+//   - A node with a loopback address has a number N, which its guard reserves. Its pods get 127.77.N.1 to 250, followed by
+//     the same ranges in 127.76, 127.75 and 127.74.
 //   - Otherwise all pods use the node's address.
 //
-// This package does not configure the kernel. Package hostgw sets up the pod network, package proxy implements Service addresses,
-// and the node's guard reserves the number NODE.
+// This package does not configure the kernel. Package hostgw sets up the pod network, and package proxy implements Service addresses.
 package network
 
 import (
@@ -27,11 +27,11 @@ import (
 const (
 	// MaxPods is the number of pod addresses in a pod CIDR. Pods get .2 to .251, and the node has .1.
 	MaxPods = 250
-	// MaxLoopbackPods is the number of pod addresses on a loopback node.
+	// MaxLoopbackPods is the number of pod addresses on a node whose pods use loopback addresses.
 	MaxLoopbackPods = 4 * MaxPods
 	// ReuseDelay is how long a released address stays reserved for its previous pod.
 	ReuseDelay = 10 * time.Second
-	// MaxNode is the highest node number. The lowest is 1.
+	// MaxNode is the highest value of Config.Node.
 	MaxNode = 254
 
 	maxFile = 1 << 20
@@ -69,7 +69,7 @@ func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 type Config struct {
 	// Path is the file in which allocations persist across agent restarts.
 	Path string
-	// Node is the number of a loopback node, from 1 to 254. If it is 0, pods use NodeAddress.
+	// Node is the third byte of the pods' loopback addresses, from 1 to 254: node 3 uses 127.77.3.x. If it is 0, pods use NodeAddress.
 	Node int
 	// NodeAddress returns the node's own address, used when Node is 0.
 	NodeAddress func() string

@@ -225,7 +225,7 @@ func TestAllocatesFromPodCIDRAndPersists(t *testing.T) {
 	if a.Claim("c", "10.77.3.3") || !a.Claim("c", "10.77.3.4") || !a.Claim("d", "10.77.3.1") || !a.Claim("d", "10.77.4.9") {
 		t.Error("claims: want b's address refused, a free one accepted, and those of this node and another node ignored")
 	}
-	a = openFlat(t, path, log) // the CIDR comes from the file
+	a = openFlat(t, path, log) // the new allocator reads the CIDR from the saved file
 	want := map[string]netip.Addr{
 		"a": netip.MustParseAddr("10.77.3.2"), "b": netip.MustParseAddr("10.77.3.3"), "c": netip.MustParseAddr("10.77.3.4"),
 	}

@@ -10,7 +10,7 @@ import (
 const (
 	// CostWindow is the minimum time over which the CPU cost of probes is averaged.
 	CostWindow = time.Minute
-	// costWarningInterval is the minimum time between cost warnings for the same instance.
+	// costWarningInterval is the minimum time between ProbesExpensive events for the same container instance.
 	costWarningInterval = time.Hour
 )
 

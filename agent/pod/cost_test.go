@@ -27,7 +27,7 @@ func TestProbeCostAboveThresholdWarns(t *testing.T) {
 		limit   int64
 		percent int
 		samples []costSample
-		// reportAt lists the samples that cause an event.
+		// reportAt lists the indexes of the samples that cause an event.
 		reportAt []int
 	}{
 		"more than 10%": {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},

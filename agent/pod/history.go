@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// DetailRequest requests data for an instance's termination record. The caller supplies it through Machine.AddDetails.
+// DetailRequest asks the caller of Decide for data that explains why an instance ended. The caller answers with
+// Machine.AddDetails, which adds the data to the container's history.
 type DetailRequest struct {
 	Container, Instance string
 	// Probe selects the probe whose last attempts are needed. If Probe is zero, the request is for the instance's last measured
@@ -50,7 +51,8 @@ func (c *container) recordTermination(in *Instance) {
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
 
-// AddDetails fulfills a DetailRequest, either with probe attempts (oldest first) or with the memory use measured at the given time.
+// AddDetails answers a DetailRequest. If the request names a probe, pass that probe's attempts, oldest first. Otherwise pass the
+// instance's memory use in bytes and the time of that measurement.
 func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory int64, at time.Time) {
 	c := m.containers[a.Container]
 	if c == nil {

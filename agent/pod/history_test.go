@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// runningMachine returns the machine of a pod with one running container that has a liveness probe.
+// runningMachine returns the Machine of a pod with one running container that has a liveness probe.
 func runningMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
 	t.Helper()
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: spec.PodSpec{TerminationGrace: 30 * time.Second,
@@ -63,7 +63,7 @@ func TestHistoryKeepsLastThreeTerminationsWithOOMMemory(t *testing.T) {
 			{ID: id, Name: "c", Attempt: i + 1, StartedAt: now, FinishedAt: now.Add(time.Second), ExitCode: 137, Signal: 9, Reason: "OOMKilled"},
 		}
 		asked := 0
-		for range 3 { // repeated listings must not add records
+		for range 3 { // observing the same exit again must not record it twice
 			plan := m.Decide(now.Add(2*time.Second), w, *s)
 			for _, a := range plan.DetailRequests {
 				asked++

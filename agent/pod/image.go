@@ -18,8 +18,8 @@ const (
 // pullErrorShown is how long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
-// failoverRecovery is the period after a failover during which restarts still count as recovery from it. A pod that has just
-// moved may crash repeatedly until its dependencies are available again.
+// failoverRecovery is how long after a failover a pod's image pulls remain urgent. This covers restarts too, because a pod that
+// has just moved may crash repeatedly until its dependencies are available again.
 const failoverRecovery = 5 * time.Minute
 
 // pull tracks the image pull for a container's next start. It is not saved, so an agent restart resets the back-off.
@@ -27,8 +27,9 @@ type pull struct {
 	// imageID is set once the image is ready. It is cleared when the container starts, so that the pull policy applies again to
 	// the next start.
 	imageID string
-	// The next pull starts at failedAt + delay. Before the first failure, delay is 0.
+	// failedAt is when the last pull failed.
 	failedAt time.Time
+	// delay is the time from failedAt to the next pull. It is 0 before the first failure.
 	delay    time.Duration
 	progress string
 }
@@ -38,7 +39,7 @@ func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }
 
-// recovering reports whether the container's next start is a recovery from a failover, an expired lease or a lost sandbox.
+// recovering reports whether the container has to start because of a failover, an expired lease or a lost sandbox.
 func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
 		return true
@@ -49,8 +50,8 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
-// keepsOrder reports whether later containers in the spec must wait for this container's image pull. They wait only if this
-// container has not yet started in the sandbox, and has had no failed pull or start.
+// keepsOrder reports whether later containers in the spec must wait for this container's image pull. They wait only before its
+// first start in the sandbox, and stop waiting if a pull or start fails.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }

@@ -42,7 +42,7 @@ func (w *world) wantActions(t *testing.T, want ...string) {
 	w.actions = nil
 }
 
-// Rules 9.1, 7.3 and 7.7 row 2 of docs/probes.md.
+// Rules 9.1, 7.3 and 7.7 of docs/probes.md.
 func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "b"), withContainer("log")))
 	w.step()
@@ -76,7 +76,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w.wantActions(t, "start container web")
 }
 
-// Rules 9.4, 7.7 row 1 and 7.8 of docs/probes.md.
+// Rules 9.4, 7.7 and 7.8 of docs/probes.md.
 func TestFailedInitContainerIsTriedAgainUnlessThePolicyIsNever(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a"), withPolicy(spec.RestartOnFailure)))
 	w.step()
@@ -229,7 +229,7 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")
 		inits := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "s+", "z+"}), 1, 4, strings.Clone).Draw(t, "inits")
 		w := newWorld(t, onePod(withInit(inits...), withContainer("log"), withPolicy(policy)))
-		completed := map[string]bool{} // in this sandbox
+		completed := map[string]bool{} // the init containers that have completed in the current sandbox
 		sandbox, initialized := time.Time{}, false
 		check := func() {
 			if !w.s.CreatedAt.Equal(sandbox) {

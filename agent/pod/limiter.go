@@ -7,12 +7,12 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deferralReportDelay is how long a restart must have been deferred before the status and an event report the deferral. Usually
-// the coordinator allows the restart within this time.
+// deferralReportDelay is how long a restart must wait for the restart limiter before the pod's status and an event say so.
+// Usually the coordinator allows the restart sooner.
 const deferralReportDelay = time.Second
 
-// Limiter is the state of the restart limiter of the pod's Deployment; see coordinator/restartlimit. With the zero value, a
-// liveness failure restarts the container immediately.
+// Limiter is what the restart limiter has decided for this pod; see coordinator/restartlimit. With the zero value, a liveness
+// failure restarts the container immediately.
 type Limiter struct {
 	On bool
 	// Allowed means that this pod may restart after a liveness failure.
@@ -21,7 +21,7 @@ type Limiter struct {
 	Limiting bool
 }
 
-// Restarts is the pod's input to the restart limiter.
+// Restarts describes a pod's restarts after liveness failures. The agent sends it to the coordinator's restart limiter.
 type Restarts struct {
 	// DeferredSince is the time at which the oldest waiting restart was deferred. It is zero if no restart is waiting.
 	DeferredSince time.Time
@@ -74,14 +74,14 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 	return true
 }
 
-// killedByLiveness records a liveness restart for the limiter.
+// killedByLiveness records that a failed liveness probe is restarting the container. The restart limiter needs to know this.
 func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	if w.Limiter.On && c.stopping != c.Instance.ID {
 		c.killed, c.LivenessKill, c.Recovered = now, wall(now), false
 	}
 }
 
-// clearDeferrals resets the deferral state of each container whose restart was not deferred again in this call of Decide.
+// clearDeferrals forgets the deferred restarts that are no longer waiting. Decide calls it after it has planned all containers.
 func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
 		if !c.stillDeferred {
@@ -102,8 +102,8 @@ func deferralReason(w *Desired) (reason, text string) {
 	return "NotAllowed", "the coordinator has not allowed it"
 }
 
-// livenessUnknown reports whether a container has had no liveness verdict since the agent restarted. The previous agent may have
-// deferred that container's restart, so the RestartHeld condition must not change yet.
+// livenessUnknown reports whether some container has had no liveness verdict since the agent restarted. That container may still
+// be waiting for a deferred restart, so the RestartHeld condition must not change yet.
 func (m *Machine) livenessUnknown(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// limited returns a running pod of a Deployment with the given limiter state.
+// limited returns a simulation of a running pod of a Deployment, with the given restart limiter state.
 func limited(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	w := newWorld(t, onePod(withProbes(kinds...), withContainer("other"), func(p *spec.Pod, _ *spec.Container) {
 		p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}

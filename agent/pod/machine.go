@@ -12,13 +12,14 @@ import (
 )
 
 const (
-	// These are the delays before a failed action is retried.
-	retryFirst  = time.Second
-	retryMax    = 30 * time.Second
+	// retryFirst is the first delay before a failed action is retried. The delay doubles after each failure, up to retryMax.
+	retryFirst = time.Second
+	retryMax   = 30 * time.Second
+	// retryFenced is the delay before retrying an action for which the lease had too little time left.
 	retryFenced = 200 * time.Millisecond
 	// resync is how often an unready container gets an extra readiness probe if the pod's state does not change.
 	resync = time.Minute
-	// stopSlack is how long a stop may exceed its grace period before the whole sandbox is removed.
+	// stopSlack is how long a container may keep running after its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
 	// maxText limits external text, such as errors and probe output, in a status or an event.
 	maxText = 1024
@@ -33,17 +34,21 @@ type Machine struct {
 	stopped    bool
 	// fenced means that the lease has expired and the pod waits for a new assignment.
 	fenced bool
-	// fencedSandbox is the creation time of the sandbox whose lease expired. It prevents handling the same expiry twice.
+	// fencedSandbox identifies, by its creation time, the sandbox that was killed when the lease expired. It prevents handling
+	// the same expiry twice.
 	fencedSandbox time.Time
-	// These are the status message and reason if the node has terminated the pod permanently. The reason defaults to ReasonEvicted.
-	evicted, evictedReason string
-	// mayHaveStarted means that a container may have run even though no instance is recorded.
+	// evicted is the pod's status message if the node has terminated the pod permanently. Otherwise it is empty.
+	evicted string
+	// evictedReason is the status reason of such a terminated pod. It defaults to ReasonEvicted.
+	evictedReason string
+	// mayHaveStarted means that a container's command may have run, although the runtime never confirmed the start.
 	mayHaveStarted bool
 	// rebuild means that the sandbox must be removed before any container starts.
 	rebuild bool
 	// resetting is true while a RestartAllContainers action is still stopping containers. No container may start during that time.
 	resetting bool
-	// unassigned marks a fenced pod that was loaded from disk. It gets no new sandbox until a session assigns it.
+	// unassigned marks a fenced pod that the agent loaded from disk at startup. It gets no new sandbox until the coordinator
+	// assigns it again.
 	unassigned  bool
 	deadSandbox time.Time
 	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
@@ -52,7 +57,7 @@ type Machine struct {
 	inflight  map[int]Action
 	retry     retry
 	events    []Event
-	// changed is set if the pod's state has changed since readiness probes were last triggered.
+	// changed is true if the pod's state has changed since Decide last requested extra readiness probes.
 	changed   bool
 	triggered time.Time
 }
@@ -90,26 +95,29 @@ type container struct {
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
 	ended time.Time
-	// stopping is the ID of the instance that is being stopped. deadline is the end of its grace period.
+	// stopping is the ID of the instance that is being stopped.
 	stopping string
+	// deadline is when the grace period of the stopping instance ends.
 	deadline time.Time
-	// deferredSince is when the restart was first deferred.
+	// deferredSince is when the container began to wait for the restart limiter. It is zero if the container is not waiting.
 	deferredSince time.Time
-	// These record whether an event has reported the deferral, and whether the current call of Decide has repeated the deferral.
-	deferralReported, stillDeferred bool
+	// deferralReported is true once an event has reported that the restart is deferred.
+	deferralReported bool
+	// stillDeferred is true if the current call of Decide has found that the restart must keep waiting.
+	stillDeferred bool
 	// killed is the time at which a failed liveness probe last killed the container, on the monotonic clock. It is zero if the
 	// agent has restarted since then.
 	killed time.Time
 	// preStopStarted is the ID of the instance whose preStop hook must not run again.
 	preStopStarted string
-	// backoffReported is the last attempt number for which a BackOff event was recorded.
+	// backoffReported is the Instance.Attempt of the last restart that got a BackOff event. It prevents repeated events for one restart.
 	backoffReported int32
 	// waiting is the reason why the container cannot start now.
 	waiting spec.Waiting
 	retry   retry
 	pull    pull
 	due     bool
-	// needsMemory is set after an OOM kill, until a DetailRequest for the instance's memory use has been made.
+	// needsMemory is true after an OOM kill, until Decide has asked its caller how much memory the instance used.
 	needsMemory bool
 }
 
@@ -122,9 +130,9 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The optional map has
-// each container's restart count from earlier nodes. If the pod is not assigned yet, it gets no sandbox until Reassigned is
-// called.
+// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The map argument, which
+// may be nil, holds each container's restart count from earlier nodes. If assigned is false, the pod gets no sandbox until
+// Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -386,7 +394,9 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 		c.Sandbox = wall(s.CreatedAt)
 	}
 	for name, c := range m.containers {
-		if c.Instance == nil || !c.Instance.Running || seen[name] || m.pending(StartContainer, name) { // Done reports a pending start
+		// Find the running instances that the runtime no longer lists. Skip a container that is being started, because
+		// Machine.Done will record its new instance.
+		if c.Instance == nil || !c.Instance.Running || seen[name] || m.pending(StartContainer, name) {
 			continue
 		}
 		in := *c.Instance
@@ -407,7 +417,7 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned again", "")
 		}
 	}
-	if w.stopping() || m.cannotRerun(w) { // no new sandbox will be created, so the event below does not apply
+	if w.stopping() || m.cannotRerun(w) { // no new sandbox will be created, so do not announce one in an event
 		return
 	}
 	if s.Exists && s.Dead && !expired && !m.deadSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
@@ -416,8 +426,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	}
 }
 
-// reportHints publishes the FailureHint of each instance that has exited with an error. The hint goes into one event and into the
-// termination record.
+// reportHints shows the user the FailureHint of each instance that has exited with an error. The hint goes into one event and
+// into the container's history.
 func (m *Machine) reportHints() {
 	for name, c := range m.containers {
 		if c.FailureHint == "" || c.running() || len(c.Terminations) == 0 {
@@ -448,7 +458,7 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 		if !old.Running || *old == in {
 			return // unchanged, or already terminated
 		}
-	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // the instance was listed as running, but its start then failed
+	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // the runtime listed it as running, but its start then failed
 	case in.Attempt <= old.Attempt:
 		return
 	default:
@@ -691,7 +701,7 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 		}
 		alive = true
 		if !w.Pod.Deleting() {
-			c.MustRestart = c.Instance.ID // restart the container if the stop is canceled
+			c.MustRestart = c.Instance.ID // restart the container if the pod ends up staying on this node
 		}
 		m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)
 		if c.deadline.After(last) {

@@ -90,7 +90,7 @@ func TestOrderlyEndCausesNoWarning(t *testing.T) {
 			w.verdict("web", spec.Readiness, spec.ResultFailure)
 			w.finish(w.pending[0])
 			w.step()
-			w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // a listing during the removal shows the sandbox as dead
+			w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // the runtime reports a sandbox as dead while removing it
 			w.step()
 			w.finish(w.pending[1])
 			if !w.step().Stopped || w.hasEvent("Warning") {

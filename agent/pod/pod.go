@@ -14,11 +14,11 @@ type Desired struct {
 	HostIP string
 	// Stop requests that the pod stop permanently on this node. A deletion time on the pod has the same effect.
 	Stop bool
-	// Blocked prevents the creation of a sandbox while an older binding is still stopping.
+	// Blocked prevents the creation of a sandbox. It is true while an earlier instance of the pod is still stopping on this node.
 	Blocked bool
 	// Limiter is the state of the Deployment's restart limiter.
 	Limiter Limiter
-	// RunImages means that the node runs images, so a pull must precede each start.
+	// RunImages means that this node runs containers from images, not only from host programs. A pull must then precede each start.
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
@@ -34,8 +34,9 @@ type Observed struct {
 	Exists bool
 	// CreatedAt is the sandbox's creation time, which also identifies it.
 	CreatedAt time.Time
-	// Dead means that the supervisor and all containers have exited. DeadReason is LeaseExpired or SupervisorDied.
-	Dead       bool
+	// Dead means that the supervisor and all containers have exited.
+	Dead bool
+	// DeadReason is ReasonLeaseExpired or ReasonSupervisorDied if Dead is true.
 	DeadReason string
 	// Fence is how a fenced pod's deadline is enforced: "kernel" or "best-effort".
 	Fence string
@@ -56,7 +57,8 @@ type Instance struct {
 	// ExitCode is 128 + Signal if a signal killed the instance.
 	ExitCode, Signal int32
 	// Reason is the termination reason: Completed, Error, OOMKilled or one of the Reason constants.
-	Reason, Message string
+	Reason  string
+	Message string
 }
 
 // Reasons that appear in statuses and events.
@@ -82,8 +84,8 @@ type ProbeReport struct {
 	Outcome  spec.Outcome
 	// Output is the attempt's output or error message, at most 1 KiB.
 	Output string
-	// Verdict is the current verdict. It is ResultUnknown until this agent process has seen the instance reach a success or
-	// failure threshold.
+	// Verdict is the probe's state after thresholds. It is ResultUnknown until the instance reaches a success or failure
+	// threshold, and becomes unknown again when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -94,7 +96,7 @@ type ActionKind string
 const (
 	// EnsureSandbox creates the sandbox.
 	EnsureSandbox ActionKind = "ensure sandbox"
-	// StartContainer starts a new instance of Action.Container, with the number Action.Attempt.
+	// StartContainer starts a new instance of Action.Container. Action.Attempt is its restart count.
 	StartContainer ActionKind = "start container"
 	// StopContainer stops the instance Action.ID with the grace period Action.Grace. A second action for the same instance
 	// shortens the grace period.
@@ -121,7 +123,8 @@ type Action struct {
 	// PreStop, if true, runs the preStop hook before the container is stopped. The hook's duration is subtracted from Grace, but
 	// the container always has at least MinGrace left to exit.
 	PreStop bool
-	// Urgent applies to PullImage. If the registry is slow or down, an urgent pull may use the node's copy of the image.
+	// Urgent marks a PullImage for a pod that is recovering, for example after a failover. If the registry is slow or down, an
+	// urgent pull may use the image that the node already has.
 	Urgent bool
 	// Why explains the action in log messages.
 	Why string
@@ -156,7 +159,7 @@ type Result struct {
 	Text string
 	// Instance is the instance that StartContainer created.
 	Instance Instance
-	// FailureHint is optional advice for the user. It is shown only after the new instance has failed.
+	// FailureHint is optional advice from StartContainer. The user sees it only if the new instance later exits with an error.
 	FailureHint string
 	// ImageID is set after a successful PullImage.
 	ImageID string
@@ -181,11 +184,12 @@ type Probe struct {
 	Instance  string
 	StartedAt time.Time
 	Running   bool
-	// Started enables liveness and readiness probes, and disables the startup probe (rule 5.2.9).
+	// Started is true once the container counts as started. Liveness and readiness probes then run, and the startup probe stops
+	// (rule 5.2.9).
 	Started bool
 	// Adopted means that the instance was started before the agent restarted. Its verdict starts as unknown (rule 11.2).
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if it equals the probe's initial value.
+	// ReportFirst makes the prober report an instance's first verdict, even if that is no change from the default (success for liveness).
 	ReportFirst bool
 	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
 	Deferred bool
@@ -195,20 +199,22 @@ type Probe struct {
 type Plan struct {
 	// Actions may be executed immediately and in parallel.
 	Actions []Action
-	// Status is the pod's status. StatusChanged is set if it differs from the previous plan's.
-	Status        spec.PodStatus
+	Status  spec.PodStatus
+	// StatusChanged is true if Status differs from the status in the previous Plan.
 	StatusChanged bool
 	// Stopped means that the pod has no processes and will never start any.
 	Stopped bool
-	// Fenced means that the lease has expired. Only an assignment from a newer session restarts the pod.
+	// Fenced means that the pod was killed because the node's lease expired. It starts again only after the agent has reconnected
+	// and the coordinator has assigned it again.
 	Fenced bool
 	// CancelPulls tells the caller to cancel the pod's image pulls, because no more containers will start.
 	CancelPulls bool
 	Events      []Event
-	// Probes lists all probes that should run. Trigger is the subset to run immediately.
-	Probes  []Probe
+	// Probes lists all probes that should run.
+	Probes []Probe
+	// Trigger lists the probes that should also run immediately, without waiting for their period.
 	Trigger []Probe
-	// DetailRequests must be fulfilled immediately with Machine.AddDetails.
+	// DetailRequests asks for data about ending instances. The caller must answer each one immediately with Machine.AddDetails.
 	DetailRequests []DetailRequest
 	// Recheck is the time at which Decide must be called again, even if nothing has changed. If it is zero, no such call is needed.
 	Recheck time.Time
@@ -220,8 +226,10 @@ type Checkpoint struct {
 	Stopped       bool
 	Fenced        bool
 	FencedSandbox time.Time `json:"FenceOf"`
-	// Evicted and EvictedReason are the status message and reason if the node has terminated the pod.
-	Evicted, EvictedReason string `json:",omitempty"`
+	// Evicted is the pod's status message if the node has terminated the pod permanently.
+	Evicted string `json:",omitempty"`
+	// EvictedReason is the status reason of such a terminated pod. It defaults to ReasonEvicted.
+	EvictedReason string `json:",omitempty"`
 	// MayHaveStarted is set while a container is starting, and stays set if the result of the start is unknown. With
 	// restartPolicy Never, it must be saved to disk before StartContainer runs.
 	MayHaveStarted bool `json:",omitempty"`
@@ -232,30 +240,34 @@ type Checkpoint struct {
 type ContainerCheckpoint struct {
 	// Instance is the newest instance, or nil before the first start.
 	Instance *Instance
-	// ImageID and FailureHint belong to the newest instance.
-	ImageID, FailureHint string `json:",omitempty"`
+	// ImageID identifies the image that the newest instance runs from.
+	ImageID string `json:",omitempty"`
+	// FailureHint is advice to show the user if the newest instance exits with an error.
+	FailureHint string `json:",omitempty"`
 	// Sandbox is the creation time of the sandbox in which the newest instance was last seen.
 	Sandbox time.Time
 	// Last is the termination state of the previous instance.
 	Last *spec.Terminated
-	// First is the attempt number of the first instance on this node. It continues the restart count from earlier nodes.
+	// First is the container's restart count when it first starts on this node. It continues the count from earlier nodes.
 	First int32
-	// PostStartDone is the ID of the instance whose postStart hook has finished. HookFailed is set if that hook failed.
+	// PostStartDone is the ID of the instance whose postStart hook has finished.
 	PostStartDone string `json:"Hooked,omitempty"`
-	HookFailed    bool   `json:",omitempty"`
-	// LivenessKill is the time at which a failed liveness probe last killed the container while the restart limiter was on.
-	// Recovered is true if the probe has passed since then.
+	// HookFailed is true if the postStart hook of that instance failed.
+	HookFailed bool `json:",omitempty"`
+	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only while the restart limiter is on.
 	LivenessKill time.Time `json:",omitzero"`
-	Recovered    bool      `json:"Lived,omitzero"`
-	// MustRestart is the ID of an instance that muster has stopped. The container restarts regardless of that instance's exit
-	// code (rule 8.1).
+	// Recovered is true if the liveness probe has passed since LivenessKill.
+	Recovered bool `json:"Lived,omitzero"`
+	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
+	// regardless of that instance's exit code (rule 8.1).
 	MustRestart string `json:"Owed"`
-	// Reset identifies the instance that RestartAllContainers replaces. It is Instance.Attempt + 1, or 0 if no instance is replaced.
+	// Reset marks the instance that RestartAllContainers last replaced. It is that instance's Attempt plus 1, so that 0 can mean none.
 	Reset int32 `json:",omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
 	CausedReset bool `json:"Resetter,omitempty"`
 	Backoff     Backoff
-	// Terminations has the latest termination records. Stop is the request to stop the newest instance, or nil.
+	// Terminations records how the latest instances ended, oldest first.
 	Terminations []spec.TerminationRecord `json:"Ends,omitempty"`
-	Stop         *StopRequest             `json:",omitempty"`
+	// Stop is the request to stop the newest instance, or nil.
+	Stop *StopRequest `json:",omitempty"`
 }

@@ -43,7 +43,7 @@ func TestPodComesUpInOrder(t *testing.T) {
 	}
 }
 
-// Rule 8.4, with 7.7 rows 5 to 7 of docs/probes.md.
+// Rule 8.4 of docs/probes.md, and the pod phases of rule 7.7.
 func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	rules := func(in bool, codes ...int32) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) {
@@ -101,7 +101,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	}
 }
 
-// Rule 7.7 row 3, and 7.8 of docs/probes.md.
+// Rules 7.7 and 7.8 of docs/probes.md.
 func TestPhaseWithSeveralContainers(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever)))
 	w.hold[pod.StartContainer] = true
@@ -196,7 +196,7 @@ func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	}
 }
 
-// Rules 8.1, 8.2 and 8.3.1 of docs/probes.md, with the texts of section 12.
+// Rules 8.1, 8.2 and 8.3.1 of docs/probes.md, with the event messages of section 12.
 func TestProbeKills(t *testing.T) {
 	grace := func(kind spec.ProbeKind, d time.Duration) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) { c.Probe(kind).TerminationGrace = &d }
@@ -359,7 +359,7 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 	}
 }
 
-// Rules 5.1.6, 5.2.7, 10.1, 10.2 and 10.5, and 8.3 row 1 of docs/probes.md.
+// Rules 5.1.6, 5.2.7, 8.3, 10.1, 10.2 and 10.5 of docs/probes.md.
 func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -487,8 +487,8 @@ func TestFailedStartIsNotConfusedWithPreviousInstance(t *testing.T) {
 	}
 }
 
-// listedWhileItStarts sets up a container restart. The StartContainer action has not finished, but the runtime already lists the
-// new instance. The second result is the previous instance.
+// listedWhileItStarts returns a simulated pod in the middle of a container restart. The StartContainer action has not finished,
+// but the runtime already lists the new instance. The function also returns the previous instance.
 func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 	t.Helper()
 	w := newWorld(t, onePod())
@@ -532,7 +532,7 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.exit("web", 143)
-	w.instance("web").Reason = pod.ReasonLeaseExpired // SIGTERM came, then the lease was extended
+	w.instance("web").Reason = pod.ReasonLeaseExpired // the container got SIGTERM, but a late renewal saved the sandbox
 	w.after(time.Minute)
 	w.m.Reassigned()
 	if w.after(0); w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {
@@ -636,7 +636,7 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	}
 }
 
-// Rules 11.1, 11.3 and 11.4 of docs/probes.md: clients cannot see an agent restart.
+// Rules 11.1, 11.3 and 11.4 of docs/probes.md: an agent restart does not change the pod's status.
 func TestAgentRestartChangesNothing(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -770,7 +770,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 	}
 }
 
-// Rule 7.4, and 7.6 of docs/probes.md.
+// Rules 7.4 and 7.6 of docs/probes.md.
 func TestReadinessGates(t *testing.T) {
 	p := onePod(func(p *spec.Pod, _ *spec.Container) { p.Spec.ReadinessGates = []string{"a.example/x", "b.example/y"} })
 	w := newWorld(t, p)
@@ -908,7 +908,7 @@ func TestEvictedPodFailsAfterItsContainersExit(t *testing.T) {
 		t.Fatalf("phase %s, pending actions %+v", plan.Status.Phase, w.pending)
 	}
 	wantEvent(t, w, "Warning Evicted  "+why)
-	w.restart() // the restart loses pending actions but not the eviction
+	w.restart() // after an agent restart, pending actions are lost, but the pod is still evicted
 	w.hold = map[pod.ActionKind]bool{}
 	starts := len(w.starts)
 	plan = w.after(20 * time.Minute)

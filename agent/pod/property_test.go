@@ -11,8 +11,8 @@ import (
 )
 
 // The test applies random exits, verdicts, runtime failures, supervisor deaths, lease expiries, agent restarts and stops. The
-// fake runtime also fails the test if two instances of a container overlap, a container starts without a sandbox, or the machine
-// never settles.
+// fake runtime also fails the test if two instances of a container overlap, a container starts without a sandbox, or Decide never
+// stops returning actions.
 func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")

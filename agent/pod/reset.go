@@ -30,7 +30,8 @@ func hasResetRule(c *spec.Container) bool {
 	return slices.ContainsFunc(c.RestartRules, func(r spec.RestartRule) bool { return r.Action == spec.ActionRestartAll })
 }
 
-// markResets marks all instances for replacement if a container's exit matches a RestartAllContainers rule (rule 8.4).
+// markResets checks whether a container's exit has triggered RestartAllContainers. If so, it marks all containers to be restarted
+// (rule 8.4).
 func (m *Machine) markResets(w *Desired) {
 	m.resetting = false
 	if w.stopping() || m.fenced || m.evicted != "" || m.status.Phase.Final() {
@@ -41,7 +42,7 @@ func (m *Machine) markResets(w *Desired) {
 		if c.exited() && !c.reset() && !c.expired() &&
 			restartsAll(sc, c.Instance.ExitCode) {
 			triggered = true
-			if m.pending(StartContainer, "") { // wait until the start finishes, so that the new instance is marked too
+			if m.pending(StartContainer, "") { // a container is still starting; wait, so that it gets restarted too
 				continue
 			}
 			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true

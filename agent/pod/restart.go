@@ -18,18 +18,19 @@ const (
 	MinGrace = 2 * time.Second
 )
 
-// Backoff is a container's restart back-off. Unlike the kubelet's, it also applies to an instance that was just killed, and it
-// survives an agent restart.
+// Backoff is a container's restart back-off. Unlike the kubelet's, it survives an agent restart, and it also applies directly
+// after a failed probe has killed the container.
 type Backoff struct {
 	// Delay is the time between an exit and the next start. It is 0 before the first restart.
 	Delay time.Duration
 	// Stamp is when the last restart began. It loses its monotonic reading when it is stored.
 	Stamp time.Time
-	// Attempt is the attempt number of the last restart. If a start with this number is retried, the back-off does not apply again.
+	// Attempt is the container's restart count at the last restart. If that same restart is retried, the back-off does not apply again.
 	Attempt int32
 }
 
-// wait returns the remaining delay before the given attempt may start. The second argument is the exit time of the previous instance.
+// wait returns the remaining back-off before the restart with the given number. The second argument is the exit time of the
+// previous instance.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -37,7 +38,8 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records the start of an attempt and updates the delay. The second argument is the exit time of the previous instance.
+// begin records that the restart with the given number begins, and computes the next delay. The second argument is the exit time
+// of the previous instance.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start

@@ -85,7 +85,7 @@ func TestFinalPhaseNeverChanges(t *testing.T) {
 	if w.step(); w.plan.Status.Phase != spec.PhaseFailed {
 		t.Fatalf("phase %s", w.plan.Status.Phase)
 	}
-	deleted := *w.w.Pod // all its containers have exited 0
+	deleted := *w.w.Pod // all containers exited with 0, so a deletion would normally give Succeeded
 	deleted.DeleteTime = w.now
 	w.w.Pod = &deleted
 	if w.after(time.Minute); !w.plan.Stopped || w.plan.Status.Phase != spec.PhaseFailed {

@@ -226,7 +226,7 @@ func (w *world) status(name string) spec.ContainerStatus {
 	return spec.ContainerStatus{}
 }
 
-// restart simulates an agent restart by rebuilding the machine from its JSON checkpoint.
+// restart simulates an agent restart by rebuilding the Machine from its JSON checkpoint.
 func (w *world) restart() {
 	w.t.Helper()
 	data, err := json.Marshal(w.m.Checkpoint())

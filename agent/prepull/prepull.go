@@ -18,16 +18,16 @@ import (
 const (
 	// touchEvery is how often each stored image is looked up. A lookup counts as a use, and so prevents garbage collection.
 	touchEvery = time.Minute
-	// The pause after a failed pull doubles from minBackoff to maxBackoff, as for a pod's own image.
+	// The pause after a failed pull starts at minBackoff, and doubles up to maxBackoff.
 	minBackoff, maxBackoff = 10 * time.Second, 5 * time.Minute
 )
 
 // Image is an image to keep on the node.
 type Image struct {
-	// Name is the full reference.
+	// Name is the full image reference, including the registry.
 	Name string
-	// ImageID is the ID or digest of the image that the pod currently runs. It is optional. If this node has a different image
-	// under the same name, the Puller pulls the image once more.
+	// ImageID is the ID or digest of the image that the pod runs on its current node. It is optional. If this node has a
+	// different image under the same name, the Puller pulls the image once more.
 	ImageID string
 	// Auth has the pod's pull secrets. They are kept in memory only.
 	Auth []container.DockerConfig
@@ -50,7 +50,7 @@ type Puller struct {
 	entries []*entry
 }
 
-// entry is an image with its pull schedule. Only Run accesses the schedule.
+// entry is an Image together with the state of its pulls. Only Run accesses that state.
 type entry struct {
 	Image
 	due     time.Time
@@ -105,7 +105,7 @@ func (p *Puller) Run(ctx context.Context) error {
 	return nil
 }
 
-// next returns the entry that is due first, or nil.
+// next returns the image whose check is due first, or nil if there are no images.
 func (p *Puller) next() *entry {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -21,8 +21,8 @@ import (
 )
 
 // This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has
-// no goroutine or timer. The caller connects and writes. A single poller goroutine, started on demand, finishes all attempts that
-// must wait.
+// no goroutine or timer of its own. The goroutine that calls Begin connects and sends the request. A single poller goroutine,
+// started on demand, finishes all attempts that must wait.
 
 const (
 	// bufferSize is the size of the read buffer. If the response headers and the first MaxOutput bytes of the body do not fit,
@@ -40,9 +40,9 @@ const (
 type Progress uint8
 
 const (
-	// NotStarted means that the fast path does not apply. The caller must use Attempt.
+	// NotStarted means that Begin cannot run this probe without blocking. The caller must use Attempt instead.
 	NotStarted Progress = iota
-	// Pending means that the callback receives the result, exactly once.
+	// Pending means that the attempt is still running. The Callback that was passed to Begin will receive the result exactly once.
 	Pending
 	// Finished means that Begin has returned the result. The callback is not called.
 	Finished
@@ -53,7 +53,7 @@ type Callback interface {
 	Done(a Result)
 }
 
-// codePath is the implementation that executes a Request.
+// codePath says how a Request is executed: with the standard library, or with the non-blocking sockets of this file.
 type codePath uint8
 
 const (
@@ -79,7 +79,8 @@ func (q *Request) target() (netip.AddrPort, bool) {
 	return to, ok && q.path == fastPath
 }
 
-// choosePath selects the code path for the request, and fills in q.raw if the fast path needs it.
+// choosePath decides whether the request can use the fast path. If appendRequest cannot build the HTTP request itself, choosePath
+// stores the encoded request in q.raw.
 func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	if q.Probe.HTTP == nil || isSimpleGet(q.Probe.HTTP, host, to) {
 		return fastPath
@@ -130,8 +131,9 @@ func address(host string, port int) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(ip.Unmap(), uint16(port)), true
 }
 
-// Begin starts an attempt on the fast path, if possible, and never blocks. The callback done may be called before Begin returns.
-// The attempt takes at most the probe's timeout, and stops within 50 ms after ctx ends.
+// Begin starts an attempt without blocking. It supports only TCP and plain HTTP probes of an IP address, and otherwise returns
+// NotStarted. The Callback may be called before Begin returns. The attempt takes at most the probe's timeout, and stops within 50
+// ms after ctx ends.
 func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Result, Progress) {
 	to, ok := q.target()
 	if !ok || a.noFastPath || ctx.Err() != nil {
@@ -189,15 +191,16 @@ type conn struct {
 	// peerClosed reports whether the peer has closed its side of the connection.
 	peerClosed bool
 	sent       int
-	// read buffers an incomplete response.
+	// read holds the part of the response that has arrived so far.
 	read []byte
-	// err is the read or write error to pass on to net/http.
+	// err is the socket's read or write error. If net/http takes over the attempt, it is given this error.
 	err error
 	// result is only valid once the attempt has finished.
 	result Result
 
-	// These are the attempt's index in poller.slots and its current stage. After poller.add, only the poller goroutine uses them.
+	// slot is the attempt's index in poller.slots. After poller.add, only the poller goroutine uses it.
 	slot int32
+	// next says what must happen next to the attempt. After poller.add, only the poller goroutine uses it.
 	next stage
 }
 
@@ -220,7 +223,7 @@ func (c *conn) release() {
 	conns.Put(c)
 }
 
-// stage is the state of an attempt after a step.
+// stage says what must happen next to an attempt on the fast path.
 type stage uint8
 
 const (
@@ -228,7 +231,7 @@ const (
 	wait stage = iota
 	// finished means that the result is available.
 	finished
-	// fallBack means that the standard path must take over.
+	// fallBack means that the packages net and net/http must take over the attempt.
 	fallBack
 )
 
@@ -284,7 +287,7 @@ func (c *conn) dialFailed(err error) stage {
 	return finished
 }
 
-// getFailed fails the attempt with the message that the standard path would give for a failed GET.
+// getFailed fails the attempt with the same message as a failed GET through net/http.
 func (c *conn) getFailed(err error) stage {
 	why := ""
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -389,7 +392,8 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// evaluate chooses the next stage, based on the response received so far. The second argument is true if the read buffer is full.
+// evaluate examines the response bytes received so far. It decides whether the attempt is finished, must wait for more bytes, or
+// needs net/http. The second argument is true if the read buffer is full.
 func evaluate(read []byte, full bool) (stage, Result) {
 	var head head
 	switch state := head.parse(read); {
@@ -422,7 +426,7 @@ func (c *conn) expire() stage {
 	return c.dialFailed(errTimeout)
 }
 
-// handOver finishes the attempt with net/http. It does not return c to the pool, because net/http may still access c.read afterwards.
+// handOver finishes the attempt with net/http. It does not call c.release, because net/http may still access c.read afterwards.
 func (c *conn) handOver(client *httpClient) {
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
@@ -451,7 +455,7 @@ type poller struct {
 	spare []socket
 	// serving is set while the serve goroutine is running.
 	serving bool
-	// next is a lower bound for the deadlines of all pending attempts.
+	// next is when to check for timeouts. No pending attempt has an earlier deadline.
 	next time.Time
 
 	// The remaining fields are scratch space for the serve goroutine.
@@ -460,7 +464,8 @@ type poller struct {
 	ended  []*conn
 }
 
-// slot contains one pending attempt. generation increases on each reuse, so that stale epoll events can be ignored.
+// slot holds one pending attempt. Its generation increases each time the slot is reused, so that epoll events for an earlier
+// attempt can be ignored.
 type slot struct {
 	conn       *conn
 	generation int32
@@ -594,8 +599,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the attempts that have epoll events. It appends an attempt to its last argument if the attempt has finished or
-// needs net/http, and returns the extended slice.
+// step advances the attempts that have epoll events. Attempts that are now finished or need net/http are appended to the given
+// slice, which is returned.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -651,7 +656,7 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	return ended
 }
 
-// finish frees the attempts' slots, then delivers their results or hands them over to net/http.
+// finish removes the given attempts from the poller. It then delivers the result of each one, or lets net/http complete it.
 func (w *poller) finish(ended []*conn) {
 	if len(ended) == 0 {
 		return

@@ -283,7 +283,7 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 	port := port32(t)
 	a := New(nil)
-	// Make a first attempt to create the epoll instance. The attempt fails, so it leaves no spare socket.
+	// Run one attempt first, so that the poller creates its epoll instance. Use a failing server, so that no socket is kept for reuse.
 	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil))
 	none := was
 	none.Cur = 3

@@ -83,7 +83,7 @@ type resumedConn struct {
 	to   netip.AddrPort
 	sent int
 	read []byte
-	err  error // a socket error from before the handover, or nil
+	err  error // a socket error from before net/http took over, or nil
 
 	// requestSent is closed after net/http has written the request. Read waits for this channel, because net/http rejects a
 	// response that arrives before the request was written.
@@ -172,22 +172,25 @@ func (h *resumedConn) SetDeadline(time.Time) error      { return nil }
 func (h *resumedConn) SetReadDeadline(time.Time) error  { return nil }
 func (h *resumedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// parseState is the result of parsing a response head.
+// parseState is the result of parsing the status line and headers of a response.
 type parseState uint8
 
 const (
 	// partial means that more bytes are needed.
 	partial parseState = iota
-	// complete means that the head is complete and simple enough for the fast path.
+	// complete means that all headers have arrived, and are simple enough for the fast path.
 	complete
 	// unsupported means that net/http must parse the response.
 	unsupported
 )
 
-// head is the parsed start of a simple HTTP response. A simple response has a Content-Length and a final status that is not a redirect.
+// head is the parsed start of a simple HTTP response. A simple response has a Content-Length, and its status is not 1xx, 204 or 3xx.
 type head struct {
-	// These are the size of the status line and headers in bytes, the status code, and the Content-Length.
-	size, status, length int
+	// size is the length of the status line and headers in bytes.
+	size   int
+	status int
+	// length is the Content-Length, or -1 if that header has not been seen.
+	length int
 }
 
 // parse parses the status line and headers in b. It returns unsupported at the first unusual line, because net/http may reject

@@ -55,7 +55,7 @@ func serveGRPC(t *testing.T, address string, s healthpb.HealthServer, opts ...gr
 	if s != nil {
 		healthpb.RegisterHealthServer(server, s)
 	}
-	go func() { _ = server.Serve(l) }() // ends with Stop
+	go func() { _ = server.Serve(l) }() // returns when server.Stop is called
 	t.Cleanup(server.Stop)
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
@@ -179,7 +179,7 @@ func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { l.Close() }) // the kernel accepts connections, but there is no server
+			t.Cleanup(func() { l.Close() }) // the kernel completes the handshake, but nothing ever answers
 			return int32(l.Addr().(*net.TCPAddr).Port)
 		}},
 	} {
@@ -251,7 +251,7 @@ func TestOversizedGRPCResponseFails(t *testing.T) {
 	port := serveGRPC(t, "127.0.0.1",
 		healthServer{check: func(context.Context, *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 			r := &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}
-			r.ProtoReflect().SetUnknown(append([]byte{0x7a, 0x80, 0x80, 0x01}, make([]byte, 1<<14)...)) // field 15: 16 KiB
+			r.ProtoReflect().SetUnknown(append([]byte{0x7a, 0x80, 0x80, 0x01}, make([]byte, 1<<14)...)) // an unknown field of 16 KiB
 			return r, nil
 		}})
 	got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", 5*time.Second))
@@ -276,7 +276,7 @@ func BenchmarkHealth(b *testing.B) {
 	}
 	server := grpc.NewServer()
 	healthpb.RegisterHealthServer(server, answering(healthpb.HealthCheckResponse_SERVING))
-	go func() { _ = server.Serve(l) }() // ends with Stop
+	go func() { _ = server.Serve(l) }() // returns when server.Stop is called
 	defer server.Stop()
 	a, q := New(nil), check("127.0.0.1", int32(l.Addr().(*net.TCPAddr).Port), "", 5*time.Second)
 	b.ReportAllocs()

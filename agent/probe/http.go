@@ -35,7 +35,7 @@ type httpClient struct {
 
 func newHTTPClient(d *net.Dialer) *httpClient {
 	c := &httpClient{dialer: d}
-	// Resuming sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
+	// Resuming TLS sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
 	cfg := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
 	c.client = &http.Client{
 		Transport: &http.Transport{
@@ -62,7 +62,8 @@ func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	return c.client
 }
 
-// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is the final response (3.3.7).
+// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is not followed, and becomes the
+// probe's response (3.3.7).
 func checkRedirect(req *http.Request, via []*http.Request) error {
 	if req.URL.Hostname() != via[0].URL.Hostname() {
 		return http.ErrUseLastResponse

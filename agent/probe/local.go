@@ -19,7 +19,8 @@ const pipeDelay = 100 * time.Millisecond
 
 // Local is an Execer that runs commands directly on this machine as the current user. It is used to try probes without a pod.
 type Local struct {
-	// Env is the complete environment, as NAME=value pairs. Commands are looked up in the absolute directories of its PATH.
+	// Env is the complete environment, as NAME=value pairs. Its PATH is used to look up commands; relative directories in PATH
+	// are ignored.
 	Env []string
 	// Dir is the absolute path of the working directory.
 	Dir string

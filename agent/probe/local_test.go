@@ -46,7 +46,7 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...)) // waiting for the child's pipe would exceed this timeout
+			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...)) // expires if Exec waits for the background "sleep 30"
 			if got.Outcome != tc.want || got.Output != tc.output {
 				t.Errorf("got %v %.200q, want %v %.200q", got.Outcome, got.Output, tc.want, tc.output)
 			}
@@ -57,7 +57,7 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 func TestLocalTimeoutKillsProcessGroup(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	var child string
-	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 { // on a busy machine the child may not have started yet
+	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 { // retry if the shell was killed before it started its child
 		start := time.Now()
 		got := New(Local{Env: os.Environ(), Dir: "/"}).Attempt(t.Context(), command(timeout, "sh", "-c", "sleep 60 & echo $! >"+file+"; wait"))
 		if got.Outcome != spec.OutcomeFailure || !strings.HasSuffix(got.Output, "timed out after "+timeout.String()) {

@@ -33,9 +33,10 @@ const HookUserAgent = "kube-lifecycle/1.37"
 // attempt or used concurrently.
 type Request struct {
 	Probe *spec.Probe
-	// Address is the pod's IP address. Ports is the list in which port names are looked up.
+	// Address is the pod's IP address.
 	Address string
-	Ports   []spec.Port
+	// Ports is used to look up the probe's port if it is given by name.
+	Ports []spec.Port
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
 
@@ -64,7 +65,7 @@ type Attempter struct {
 	exec Execer
 	http *httpClient
 	dial *net.Dialer
-	// noFastPath forces the standard path. Tests use it to compare the two paths.
+	// noFastPath makes all attempts use the packages net and net/http. Tests set it to compare their results with those of fast.go.
 	noFastPath bool
 	poller     poller
 }

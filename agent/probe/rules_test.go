@@ -53,7 +53,7 @@ func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 		if got := <-asked; got != tc.want {
 			t.Errorf("%s: probed %s, want %s", name, got, tc.want)
 		}
-		for len(asked) > 0 { // a second connection of the same attempt
+		for len(asked) > 0 { // one attempt may connect twice; discard the extra connection
 			<-asked
 		}
 	}

@@ -93,7 +93,8 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 			}
 		}
 	}
-	// Only errored and unsupported attempts fall back to Attempt. An attempt that ends after shutdown is not reported.
+	// Config.Attempt is used only if Config.Begin errored or did not support the probe. An attempt that ends after shutdown is
+	// not reported.
 	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) ||
 		len(b.asked) != 2 || len(attempts["never"]) != 0 {
 		t.Errorf("attempted %v, never attempted %v", b.asked, attempts["never"])

@@ -17,19 +17,20 @@ const (
 	minLateAttempts = 3
 )
 
-// overload detects overload by counting late attempts. The zero value is ready to use.
+// overload detects that the prober cannot keep up, by counting late attempts. The zero value is ready to use.
 type overload struct {
-	since time.Time // start of the current window
-	// These are the statistics of the current window.
+	since time.Time // start of the current overloadWindow
+	// These count the attempts in the current overloadWindow, and record their longest start delay.
 	started, late int64
 	maxLag        time.Duration
 	// active is set during overload.
 	active bool
-	// unread has the counts since the last call of read.
+	// unread has the counts since the read method was last called.
 	unread spec.ProbeLateness
 }
 
-// begin counts an attempt. If overload has just begun or ended, it returns the statistics of the last window and true.
+// begin counts the start of an attempt. It reports whether overload has just begun or ended. If so, it also returns the
+// statistics of the last overloadWindow.
 func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLateness, bool) {
 	o.count(lag, period)
 	if o.since.IsZero() {

@@ -26,9 +26,10 @@ import (
 )
 
 const (
-	// The timing wheel groups probes into time intervals, called slots. FineSlot and MaxSlot are the shortest and the longest
-	// duration of a slot. All durations are multiples of FineSlot.
-	FineSlot, MaxSlot = 5 * time.Millisecond, 100 * time.Millisecond
+	// FineSlot is the finest precision with which probes are scheduled. Every result of SlotWidth is a multiple of it.
+	FineSlot = 5 * time.Millisecond
+	// MaxSlot is the coarsest precision with which probes are scheduled. It applies to long periods; see SlotWidth.
+	MaxSlot = 100 * time.Millisecond
 	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the waiting time is reported as
 	// their lag.
 	MaxInFlight = 256
@@ -62,24 +63,24 @@ type Target struct {
 	Instance  container.ContainerID
 	StartedAt time.Time
 	Running   bool
-	// Started enables liveness and readiness probes, and disables the startup probe.
+	// Started is true once the container counts as started. Liveness and readiness probes then run, and the startup probe stops.
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if it equals the probe's initial value.
+	// ReportFirst makes the prober report an instance's first verdict, even if that is no change from the default (success for liveness).
 	ReportFirst bool
 	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
 	Deferred bool
 }
 
-// Report is an attempt's result that the runner may need to act on.
+// Report is the result of an attempt that may affect the pod, for example by causing an event or a restart.
 type Report struct {
 	ID       spec.ProbeID
 	Instance container.ContainerID
 	Outcome  spec.Outcome
 	Output   string
-	// Verdict is the current verdict. It is ResultUnknown until this agent process has seen the instance reach a success or
-	// failure threshold.
+	// Verdict is the probe's state after thresholds. It is ResultUnknown until the instance reaches a success or failure
+	// threshold, and becomes unknown again when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -89,19 +90,20 @@ type Config struct {
 	Attempt func(ctx context.Context, q *probe.Request) probe.Result
 	// Begin starts an attempt without blocking; see probe.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
-	// Report is called after an attempt in three cases: the outcome is not OutcomeSuccess, the verdict has changed, or the
-	// previous attempt errored. Target.ReportFirst adds a fourth case.
+	// Report is called after an attempt if the outcome is not OutcomeSuccess, the verdict has changed, or the previous attempt
+	// errored. With Target.ReportFirst, it is also called for an instance's first verdict.
 	Report func(Report)
 	// Result is called each time a probe has run. If the probe was retried, Result receives only the last attempt.
 	Result func(spec.ProbeID, spec.Attempt)
-	// Last supplies the value of ProbeState.Last. It returns the latest attempt that the Result callback received, or nil. It is
-	// optional.
+	// Last returns the latest attempt that was passed to the Result callback for this probe, or nil. The prober uses it to fill
+	// in ProbeState.Last. It may be nil.
 	Last func(spec.ProbeID) *spec.Attempt
 	// StateChanged is called when a probe's verdict, error state or instance changes.
 	StateChanged func(spec.ProbeState)
-	// Late replaces the stall monitor in tests. It returns how long the process was stalled since the given time.
+	// Late, if not nil, returns how long the agent process was stalled since the given time. Tests use it to replace the real
+	// measurement.
 	Late func(began time.Time) time.Duration
-	// Overload is called when overload begins and ends. It may be nil.
+	// Overload is called when the prober falls behind its schedule, and again when it has caught up. It may be nil.
 	Overload func(spec.ProbeLateness)
 	// Removed is called when a probe is removed.
 	Removed func(spec.ObjectName, spec.ProbeID)
@@ -128,15 +130,16 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// entry.at is the scheduled time, from which the next period is counted. entry.due is the end of the probe's slot in the
-	// timing wheel.
-	at, due moment
+	// at is the exact time for which the attempt was planned. The next period is counted from it.
+	at moment
+	// due is when the attempt will really start, rounded up to a multiple of SlotWidth.
+	due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
 	errored           string
 	// last is the outcome of the latest attempt. It is zero if there has been no attempt yet.
 	last spec.Outcome
-	// thresholdMet is set once this agent process has seen the instance reach a success or failure threshold.
+	// thresholdMet is true once the instance has reached a success or failure threshold. An agent restart resets it.
 	thresholdMet bool
 	reportFirst  bool
 	queued       bool
@@ -164,7 +167,7 @@ type Prober struct {
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
 	wheel   wheel
-	// free holds up to MaxInFlight run objects that have finished and can be reused.
+	// free holds up to MaxInFlight finished values of type run, for reuse.
 	free     []*run
 	overload overload
 }
@@ -194,7 +197,7 @@ func (w *entry) untilPhase(at moment) time.Duration {
 	return (w.phase - time.Duration(at)%period + period) % period
 }
 
-// Set adds or updates a probe. A new instance resets the probe's counters and verdict.
+// Set adds or updates a probe. If the container instance has changed, the probe's counters and verdict are reset.
 func (p *Prober) Set(r Target) {
 	at := time.Now()
 	p.mu.Lock()
@@ -283,7 +286,7 @@ func (p *Prober) States() []spec.ProbeState {
 	return out
 }
 
-// last returns the entry's latest attempt, or nil.
+// last returns the probe's latest attempt, or nil.
 func (p *Prober) last(w *entry) *spec.Attempt {
 	if p.cfg.Last == nil {
 		return nil
@@ -338,7 +341,7 @@ func (p *Prober) Run(ctx context.Context) error {
 		case <-timer.C:
 		case <-p.wake:
 		case free <- struct{}{}:
-			<-p.slots // release the slot again; this case only waits until one is free
+			<-p.slots // undo the send; it only waited until fewer than MaxInFlight attempts were running
 		}
 	}
 }
@@ -361,21 +364,21 @@ func (p *Prober) begin(ctx context.Context, w *entry) bool {
 		case probe.Pending:
 			return true
 		}
-		r.lateness() // stop measuring stalls; the worker starts a new measurement
+		r.lateness() // stop measuring stalls; runAttempts starts a new measurement
 		p.wg.Done()
 	}
 	p.dispatch(r)
 	return true
 }
 
-// admit decides whether the probe can start now. If so, it counts the probe against MaxInFlight and returns a new run. It returns
-// (nil, true) if the probe should not run now, and (nil, false) if MaxInFlight is reached.
+// admit decides whether the probe can start now. If so, it counts the probe against MaxInFlight and returns the state for this
+// execution. It returns (nil, true) if the probe should not run now, and (nil, false) if MaxInFlight is reached.
 func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	lag := p.clock.of(now).sub(w.due)
 	if w.removed || w.running || !w.queued || lag < 0 {
-		return nil, true // an outdated wheel entry
+		return nil, true // the probe was removed, started or rescheduled after it was queued
 	}
 	if !w.tracker.Open(now) {
 		w.queued = false
@@ -413,7 +416,7 @@ type run struct {
 	began   time.Time     // start of the current attempt
 	lag     time.Duration // how late the first attempt started
 	made    int           // number of finished attempts
-	// watched measures stalls during the attempt, unless Config.Late is set.
+	// watched measures how long the agent process is stalled during the attempt. It is unused if Config.Late is set.
 	watched watch
 }
 
@@ -443,7 +446,7 @@ func (r *run) Done(res probe.Result) {
 	r.end(&res, lateness)
 }
 
-// dispatch passes a run to an idle worker, or starts a new worker.
+// dispatch executes r on an idle worker goroutine, or on a new one if none is idle.
 func (p *Prober) dispatch(r *run) {
 	select {
 	case p.runs <- r:
@@ -452,8 +455,8 @@ func (p *Prober) dispatch(r *run) {
 	}
 }
 
-// work is a worker goroutine. It executes r, and then each run that it receives from p.runs, until the context ends. MaxInFlight
-// limits the number of workers.
+// work is a worker goroutine. It executes r, and then takes more work from p.runs until the context ends. MaxInFlight limits the
+// number of workers.
 func (p *Prober) work(r *run) {
 	for ctx := r.ctx; ; {
 		r.runAttempts()
@@ -490,7 +493,7 @@ func (r *run) end(res *probe.Result, lateness time.Duration) {
 	<-p.slots
 }
 
-// applyResult records the result and schedules the next run. It drops results for removed probes and replaced instances.
+// applyResult records the result and schedules the probe's next attempt. It drops results for removed probes and replaced instances.
 func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	p, w := r.p, r.entry
 	took := time.Since(r.began)
@@ -521,7 +524,7 @@ func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Resul
 	return p.cfg.Attempt(ctx, q)
 }
 
-// record updates the entry's verdict with a result and calls the callbacks.
+// record updates the probe's verdict with a result and calls the callbacks in Config.
 func (p *Prober) record(w *entry, res *probe.Result, start time.Time, took, lag time.Duration) {
 	now := time.Now()
 	result := resultOf(res.Outcome)
@@ -578,18 +581,17 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext queues the probe for its next period. Periods that were missed before the probe started are skipped, so that a
-// stall of the agent is not followed by a burst of attempts. Periods that were missed while the probe was running cause a single
-// attempt (rule 5.1.3).
+// scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped,
+// so that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule
+// 5.1.3).
 //
-// Without an adjustment, pods that start together would always be probed together. Each probe therefore has a preferred point in
-// its period (see phaseOf). Until the probe runs at that point, each success delays the next attempt by up to a tenth of the
-// period.
+// Pods that start together should not always be probed together. Each probe therefore has a preferred point in its period (see
+// phaseOf). Until the probe runs at that point, each success delays the next attempt by up to a tenth of the period.
 func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false
 	if !w.tracker.Enabled() {
-		return // Prober.Set will queue the entry when the probe is enabled again
+		return // Prober.Set will queue the probe when it is enabled again
 	}
 	now, period := p.clock.now(), w.request.Probe.Period
 	if again {

@@ -38,7 +38,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for the duration d in a synctest bubble. The caller adds the probes in the callback named "set".
+// probing runs a prober for the duration d in a synctest bubble. The last argument is a function that adds the probes.
 func probing(
 	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder),
 ) *recorder {
@@ -181,7 +181,7 @@ func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	}
 }
 
-// StartedAt is a wall-clock time, so setting the clock can shift it even for the same instance.
+// Target.StartedAt is a wall-clock time. If the system clock is changed, the same instance can get a different StartedAt.
 func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
 		target := Target{}
@@ -383,9 +383,9 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
 		name        string
-		began, took time.Duration // began is relative to the due time
+		began, took time.Duration // how late the attempt started, and how long it ran
 		overloaded  bool
-		next, then  time.Duration // the expected entry.due and entry.at
+		next, then  time.Duration // when the next attempt should run, and when its period should begin
 	}{
 		{"on time", 0, 100 * ms, false, 1000 * ms, 1000 * ms},
 		{"slightly longer than a period", 0, 1100 * ms, false, 1100 * ms, 1000 * ms},

@@ -51,9 +51,9 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
-		spec.OutcomeErrored, spec.OutcomeErrored, spec.OutcomeErrored, // the first run
-		spec.OutcomeErrored, spec.OutcomeFailure, // the second run
-		spec.OutcomeWarning, spec.OutcomeSuccess, // two more runs
+		spec.OutcomeErrored, spec.OutcomeErrored, spec.OutcomeErrored, // first period: an attempt and two retries
+		spec.OutcomeErrored, spec.OutcomeFailure, // second period: an attempt and one retry
+		spec.OutcomeWarning, spec.OutcomeSuccess, // third and fourth periods
 	}
 	r := probing(t, 35*time.Second, func(context.Context, *probe.Request) probe.Result {
 		o := outcomes[min(n, len(outcomes)-1)]

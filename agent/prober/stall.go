@@ -8,14 +8,16 @@ import (
 // An attempt that times out while the agent is starved of CPU proves nothing about the container, so it counts as inconclusive.
 // The stall monitor detects starvation by measuring how late its own timer fires.
 const (
-	// The monitor starts to watch an attempt after watchAfter, or after a quarter of the timeout if that is shorter. Most
-	// attempts finish before then, so they do not wake the monitor.
+	// watchAfter is how long an attempt runs before stallMonitor starts to watch it. A quarter of the probe's timeout is used if
+	// that is shorter. Most attempts finish sooner, and so never wake stallMonitor.
 	watchAfter = 30 * time.Millisecond
-	// tickInterval is the period of the monitor's timer.
+	// tickInterval is the period of stallMonitor's timer.
 	tickInterval = 20 * time.Millisecond
-	// Timer delays up to minDelay are ignored, and longer delays are added up. An attempt that times out is inconclusive if the
-	// sum is at least minStall and also at least 5% of the probe's timeout.
-	minDelay, minStall = 5 * time.Millisecond, 20 * time.Millisecond
+	// minDelay is how late a timer may fire without counting as a stall.
+	minDelay = 5 * time.Millisecond
+	// minStall is how long the agent must have been stalled for a timed-out attempt to be inconclusive. The stall must also be
+	// at least 5% of the probe's timeout.
+	minStall = 20 * time.Millisecond
 	// inconclusiveRetry is the longest pause after an inconclusive attempt.
 	inconclusiveRetry = time.Second
 )
@@ -26,7 +28,7 @@ type stallMonitor struct {
 	watching int
 	ticking  bool
 	lastTick time.Time
-	// sum is the total delay measured so far.
+	// sum is the total time for which the process was stalled so far.
 	sum time.Duration
 }
 
@@ -35,13 +37,15 @@ type watch struct {
 	m     *stallMonitor
 	timer *time.Timer
 
-	// The following fields are guarded by m.mu. The watch registers with the stall monitor at the time w.begun + w.after.
+	// The following fields are guarded by m.mu.
 	begun  time.Time
-	after  time.Duration
+	after  time.Duration // how long the attempt runs before m begins to watch it
 	joined bool
 	done   bool
-	// w.before is the monitor's total delay when the watch registered. w.own is how late w.timer fired.
-	before, own time.Duration
+	// before is the value of m.sum when m began to watch this attempt.
+	before time.Duration
+	// own is how late the timer of this watch fired.
+	own time.Duration
 }
 
 // begin starts watching an attempt that has the given timeout.
@@ -61,7 +65,7 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w.done || w.joined { // the previous attempt's timer may already have registered this watch
+	if w.done || w.joined { // w is reused, so a late timer from the previous attempt may have called join already
 		return
 	}
 	now := time.Now()
@@ -102,7 +106,7 @@ func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
 	return 0
 }
 
-// end stops the watch and returns how long the process was stalled since the call of begin.
+// end stops the measurement. It returns how long the process was stalled since the begin method was called.
 func (w *watch) end() time.Duration {
 	w.timer.Stop()
 	m := w.m

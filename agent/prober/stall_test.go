@@ -55,7 +55,8 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 			if r.Verdict != spec.ResultFailure {
 				continue
 			}
-			// Subtract one period, because a container can hang that long before its first failed attempt.
+			// The limit counts from when the container hung, but this test measures from the first failed attempt. That can be a
+			// whole period later, so subtract one period.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || inconclusiveCount == 0 {
 				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v",
 					c.period, c.threshold, at[i], inconclusiveCount, most)

@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// wheel groups waiting entries by the time slot in which they are due. A rescheduled entry also stays in its old slot, so the caller
-// of take must check entry.due.
+// wheel groups waiting probes by the time slot in which they are due. A rescheduled probe also stays in its old slot, so the
+// caller of the take method must check entry.due.
 type wheel struct {
 	slots map[moment][]*entry
 	times times
-	// spare has the slices of expired slots, for reuse.
+	// spare holds empty slices from past time slots, for reuse.
 	spare [][]*entry
 }
 
 // spareSlots limits the length of wheel.spare.
 const spareSlots = 16
 
-// times is a min-heap of the end times of non-empty slots.
+// times is a min-heap of the times at which probes are due.
 type times []moment
 
 func (t times) Len() int           { return len(t) }
@@ -31,8 +31,8 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add queues the entry r. It rounds the given time up to a multiple of width, and stores the result in r.due. It reports whether
-// the entry is now due before all other entries.
+// add queues the probe r. It rounds the given time up to a multiple of width, and stores the result in r.due. It reports whether
+// r is now due before all other probes.
 func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {
 		w.slots = map[moment][]*entry{}
@@ -53,7 +53,7 @@ func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	return w.times[0] == end && len(w.slots[end]) == 1
 }
 
-// take removes all expired slots and appends their entries to out.
+// take removes the probes that are due by now, and appends them to out.
 func (w *wheel) take(now moment, out []*entry) []*entry {
 	for len(w.times) > 0 && w.times[0] <= now {
 		end := heap.Pop(&w.times).(moment)
@@ -68,7 +68,7 @@ func (w *wheel) take(now moment, out []*entry) []*entry {
 	return out
 }
 
-// next returns the end of the earliest slot, or false if the wheel is empty.
+// next returns the earliest time at which a probe is due, or false if no probe is waiting.
 func (w *wheel) next() (moment, bool) {
 	if len(w.times) == 0 {
 		return 0, false

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// newestLocked returns the pod's local binding with the highest epoch, or ErrNotFound.
+// newestLocked returns the pod with the given UID, or ErrNotFound. If this node has several epochs of the pod, it returns the highest.
 func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	for _, pe := range r.pods {
 		if pe.ref.UID == uid && pe.pod != nil && (newest == nil || newest.ref.Epoch < pe.ref.Epoch) {
@@ -38,7 +38,7 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the status of a container in the pod's newest local binding.
+// containerStatus returns the status of a container. If this node has several epochs of the pod, it uses the highest.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

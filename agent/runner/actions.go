@@ -50,19 +50,19 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ctx.Err() != nil {
-		return // the agent is shutting down; its successor reads the result from the runtime
+		return // the agent is shutting down; after its restart, it reads the result from the runtime
 	}
 	if a.Kind == pod.RunPostStart { // a hook does not change the runtime's state
 		r.postStartDoneLocked(pe, w, a, err)
 		return
 	}
-	pe.minListing = r.listing + 1 // a listing that has already started may miss this action's effect
+	pe.minListing = r.listing + 1 // ignore a Runtime.List call that is in progress: it may miss this action's effect
 	res := pod.Result{HookFailed: hookErr != nil, FailureHint: hint}
 	switch {
 	case err != nil:
 		res.Failure, res.Text = classifyFailure(err), err.Error()
 		if _, cause, ok := strings.Cut(res.Text, container.ErrCannotStart.Error()+": "); ok && res.Failure == pod.CannotStart {
-			res.Text = cause // the status already names the container and the failed start
+			res.Text = cause // drop the error's prefix, which repeats what the container's status already says
 		}
 		pe.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
@@ -153,7 +153,8 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
-	// This must come after the wait for the lease. Otherwise a waiting pod would count against maxStarts and delay other pods.
+	// Call withStartSlot only after Lease.Slot, which may wait for a renewal. Otherwise a waiting pod would count against
+	// maxStarts and delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
@@ -235,7 +236,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	return ""
 }
 
-// start starts a new instance of a container. Its second result is the value for pod.Result.FailureHint.
+// start starts a new instance of a container. It also returns advice to show the user if the instance later fails, or "".
 func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]

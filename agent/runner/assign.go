@@ -18,7 +18,7 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session < r.session {
 		return
 	}
-	if set.Session > r.session { // cancel any request for a new session, because one has just begun
+	if set.Session > r.session { // a new session has begun, so there is no need to reconnect; see Reopen
 		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
@@ -30,7 +30,8 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			for _, o := range r.pods { // stop older epochs of this pod, and older pods with the same name, even if SpareOthers is set
+			// Stop older epochs of this pod. SpareOthers must not keep an older pod with the same name running either.
+			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true
 				}
@@ -74,21 +75,21 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 			"pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "max", container.MaxContainers)
 		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():
-		// Do not rerun a finished pod. It needs an entry only if it must be reported as stopped.
+		// Do not rerun a finished pod. Track it only if the coordinator wants it stopped, and so expects a final status.
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
 		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "max", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// After a complete list from the runtime, every sandbox has an entry, so this new pod has no sandbox. Without a complete
-		// list, wait for the next one.
+		// Once Runtime.List has returned a complete list, r.pods covers every sandbox, so this new pod has none. Until then, wait
+		// for the next list to find out.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
-			wake.Notify(r.listNow) // a listing that has already started may miss the pod
+			wake.Notify(r.listNow) // ask for a new Runtime.List call; one in progress may miss the pod
 		}
 	}
-	if pe.machine == nil { // a new pod or a former orphan
+	if pe.machine == nil { // a new pod, or one of which only the sandbox was known
 		pe.class, pe.restarts, pe.failover = a.Class, a.Restarts, a.Failover
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
 		if a.MayHaveStarted {
@@ -110,5 +111,6 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	return pe
 }
 
-// Reopen returns a channel that is notified when a pod's lease has expired. Only a new session can restart that pod.
+// Reopen returns a channel that is notified when the agent should reconnect to the coordinator. That is needed after a pod's
+// lease has expired, because the pod may start again only when a new session assigns it.
 func (r *Runner) Reopen() <-chan struct{} { return r.reopen }

@@ -1,8 +1,8 @@
 // Package runner runs the pods that are assigned to a node.
 //
-// It keeps one state machine (agent/pod) per pod, feeds it with assignments, runtime state and probe reports, and executes the
+// It keeps one state machine (agent/pod) per pod, and feeds it with assignments, runtime state and probe reports. It executes the
 // resulting actions through the container runtime. Actions run in separate goroutines, so a stuck pod does not block others. The
-// runner lists the runtime every five seconds, and whenever the runtime signals a change.
+// runner gets the runtime's list of pods every five seconds, and whenever the runtime signals a change.
 //
 // Each pod's state is saved on disk, so a restarted agent can manage its pods without a coordinator. The state of a stopped pod
 // is kept until the pod is no longer assigned.
@@ -26,29 +26,31 @@ const (
 	listInterval = 5 * time.Second
 	// minListGap is the minimum pause between two requests for the runtime's list of pods.
 	minListGap = 20 * time.Millisecond
-	// retryInterval is the pause before the runner checks a blocked pod again, or retries a failed write of a state file.
+	// retryInterval is the pause before retrying a failed write of a state file. It is also how often a waiting pod checks
+	// whether its earlier instance has stopped.
 	retryInterval = time.Second
-	// resyncInterval is the minimum time between periodic syncs of an unchanged pod. These syncs run when the runner lists the
-	// runtime's pods.
+	// resyncInterval is the minimum time between runs of a pod's state machine if nothing has changed. It is checked after each
+	// Runtime.List call.
 	resyncInterval = 4 * time.Second
-	// minRecheck is the minimum delay before a scheduled sync of a pod. This minimum prevents busy loops.
+	// minRecheck is the minimum delay before a timer runs a pod's state machine again. It prevents busy loops.
 	minRecheck = 10 * time.Millisecond
 	// firstListWait is how long Runner.All and Runner.LocalPods wait for the first complete list of pods from the runtime.
 	firstListWait = 2 * time.Second
 	// listTimeout is the timeout for getting the list of pods from the runtime.
 	listTimeout = 10 * time.Second
-	// callTimeout is the timeout for all runtime calls except List. When a container is stopped, its grace period is added to the
-	// timeout.
+	// callTimeout limits the time to create or remove a sandbox, or to start or stop a container. When a container is stopped,
+	// its grace period is added to the timeout.
 	callTimeout = 30 * time.Second
-	// maxStarts is the maximum number of sandboxes and containers that start at the same time. A start that takes longer than
-	// slowStart no longer counts against this limit, so that it cannot block other starts.
+	// maxStarts is the maximum number of sandboxes and containers that start at the same time.
 	maxStarts = 16
+	// slowStart is the time after which a start no longer counts against maxStarts, so that it cannot block other starts.
 	slowStart = 2 * time.Second
 	// maxWriters limits concurrent writes of state files.
 	maxWriters = 8
-	// resendAfter is the time after which an unacknowledged status is sent again.
+	// resendAfter is the time after which a pod's status is sent again if the coordinator has not acknowledged it.
 	resendAfter = 10 * time.Second
-	// storageInterval is the minimum pause between checks of storage limits. The pause grows so that checks take at most 5% of the time.
+	// storageInterval is the minimum pause between checks of the pods' disk usage. If a check is slow, the pause is longer, so
+	// that checks take at most 5% of the time.
 	storageInterval = 10 * time.Second
 	// maxEntries limits the tracked pods, including finished and stopping ones. Further assignments are refused.
 	maxEntries = 2 * container.MaxPods
@@ -65,21 +67,24 @@ var (
 type Config struct {
 	// StateDir is the directory of the pod state files. New creates it if necessary.
 	StateDir string
-	// Node is the node's name. HostIP is its initial address; see SetHostIP.
-	Node, HostIP string
-	// Path is the value of PATH in containers without an image.
+	// Node is the node's name.
+	Node string
+	// HostIP is the node's initial address; see SetHostIP.
+	HostIP string
+	// Path is the value of PATH in containers that run a host program instead of an image.
 	Path string
-	// RunAsUID and RunAsGID are the default user and group of containers without an image. Both are -1 for the agent's own user.
+	// RunAsUID and RunAsGID are the default user and group of containers that run a host program instead of an image. Set both to
+	// -1 to use the agent's own user.
 	RunAsUID, RunAsGID int
-	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any hostPath. Otherwise they may only
-	// mount paths below HostPathAllow.
+	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any hostPath.
 	AllowPrivileged bool
-	HostPathAllow   []string
+	// HostPathAllow lists the directories below which pods may mount a hostPath without AllowPrivileged.
+	HostPathAllow []string
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// RefuseImages explains to users why this node does not run images. If it is set, the runner refuses every container that has
-	// an image. The node can still receive such pods if they were bound before the agent restarted.
+	// RefuseImages, if not empty, makes every container that specifies an image fail to start. It is the reason shown to users.
+	// Such pods can be here if they were bound before the agent restarted with this setting.
 	RefuseImages string
 	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
 	Isolation string
@@ -105,7 +110,7 @@ type Config struct {
 	ServiceLinks func(namespace string) (links []string, known bool)
 }
 
-// Deps are the other parts of the agent that a runner uses.
+// Deps are the other parts of the agent that a Runner uses.
 type Deps struct {
 	Runtime   container.Runtime
 	Addresses Addresses
@@ -120,12 +125,13 @@ type Deps struct {
 	// ProbeUsage returns the total CPU time that a probe has used, and the number of attempts that were measured. It is required
 	// if ProbeCPUWarning is set, and must not block or call the runner.
 	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)
-	// Attempts returns a probe's last n attempts, oldest first, for termination records. It is optional, and must not block or
-	// call the runner.
+	// Attempts returns a probe's last n attempts, oldest first. They are saved to explain why the probe killed a container. It is
+	// optional, and must not block or call the Runner.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	// Memory returns a container's last measured memory use, or 0 if that is unknown. It is optional, and must not block or call the runner.
 	Memory func(uid, container string) (memory int64, at time.Time)
-	// Failed is called when a start fails or a pull runs out of disk space. It is optional and must not block.
+	// Failed is called when a sandbox or container fails to start, or an image pull runs out of disk space. It is optional and
+	// must not block.
 	Failed func()
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
@@ -164,14 +170,15 @@ type Assignment struct {
 	Pod   *spec.Pod
 	Epoch int64
 	Class spec.FailoverClass
-	// Stop tells the node to stop the pod permanently and report it as stopped. StopReason is for the log.
-	Stop       bool
+	// Stop tells the node to stop the pod permanently and report it as stopped.
+	Stop bool
+	// StopReason explains in the log why the pod must stop.
 	StopReason string
 	// Restarts has each container's restart count from earlier nodes. It may be nil.
 	Restarts map[string]int32
 	// LimitRestarts means that the pod's Deployment has a restart limiter.
 	LimitRestarts bool
-	// Finished means that the pod ran to completion in this epoch. It must not start again, even if local state is gone.
+	// Finished means that the pod ran to completion in this epoch. It must not start again, even if the node has lost its state files.
 	Finished bool
 	// MayHaveStarted means that the pod has restartPolicy Never and may already have run. It must not start again, even if the
 	// node has lost its state files.
@@ -184,10 +191,10 @@ type Assignment struct {
 type Assignments struct {
 	// Session is the number of the session that delivered the assignments.
 	Session int64
-	// Full means that the list is complete, so all other pods must stop.
+	// Full means that Assigned lists all of the node's pods, so any other pods must stop.
 	Full bool
-	// SpareOthers lets pods keep running even if they are not in the list. It does not apply to fenced pods. Its effect ends when
-	// assignments arrive without this flag.
+	// SpareOthers lets pods keep running even if a Full list omits them. It does not apply to fenced pods. The omitted pods stop
+	// when assignments arrive without this flag.
 	SpareOthers bool
 	Assigned    []Assignment
 	Removed     []container.PodRef

@@ -33,7 +33,7 @@ type Configs struct {
 // configs caches ConfigMaps and Secrets. The cache is never written to disk.
 type configs struct {
 	mu sync.Mutex
-	// known is set after the first full sync. Before that, an object that is not cached may still exist.
+	// known is true once the coordinator has sent the complete set of objects. Before that, an object that is not cached may still exist.
 	known  bool
 	values map[spec.ConfigKey]map[string][]byte
 }
@@ -114,7 +114,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 	return skipped, nil
 }
 
-// resource returns the value of a resourceFieldRef. The last argument is the default container name.
+// resource returns the value of a resourceFieldRef. The last argument names the container to use if ref names none.
 func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)
@@ -289,13 +289,13 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, errConfigsUnknown) {
 				continue
 			}
-			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the old files stay
+			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the volume keeps its old files
 		}
 	}
 }
 
 // mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay avoids a false warning during
-// "delete -f", which may delete a ConfigMap just before the pods that use it.
+// "muster delete -f", which may delete a ConfigMap just before the pods that use it.
 const mountWarningDelay = 2 * time.Second
 
 // warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.

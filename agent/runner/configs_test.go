@@ -24,7 +24,7 @@ func values(pairs ...string) map[string][]byte {
 	return out
 }
 
-// sampleConfigs returns a full sync with one ConfigMap and one Secret.
+// sampleConfigs returns a complete set of configs, with one ConfigMap and one Secret.
 func sampleConfigs() runner.Configs {
 	return runner.Configs{Full: true, Values: map[spec.ConfigKey]map[string][]byte{
 		configKey("ConfigMap", "cfg"): values("mode", "fast", "a.conf", "x=1\n", "MUSTER_EPOCH", "9"),
@@ -210,7 +210,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) {
 			t.Errorf("after a change %q, want %q", got, want)
 		}
-		// Deleting a source keeps the files and causes a warning.
+		// If the Secret is deleted, its files stay and a warning is recorded.
 		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("Secret", "db")}})
 		b.settle(3 * time.Second)
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) || len(b.running()) != 1 {

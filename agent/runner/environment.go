@@ -92,8 +92,8 @@ func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec
 
 func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name) }
 
-// variables adds the environment variables that $(NAME) can refer to. In increasing order of precedence, they come from service
-// links, envFrom, muster itself and env.
+// variables adds the environment variables that $(NAME) can refer to, and returns the envFrom keys that it skipped. Later sources
+// override earlier ones, in this order: Service links, envFrom, the MUSTER_ variables, and the container's env.
 func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, env *environment) ([]string, error) {
 	env.add(r.serviceLinks(p, ref)...)
 	skipped, err := r.envFrom(p, sc, env)
@@ -279,8 +279,8 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 }
 
 // LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the base
-// environment. The callback resolves each fieldRef. Variables that are reserved or cannot be resolved are omitted, and the second
-// result lists their names.
+// environment, and uses the callback to resolve each fieldRef. It omits reserved variables and unresolved fieldRefs, and returns
+// their names as the second result. Variables with any other valueFrom are set to "".
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

@@ -34,11 +34,12 @@ type fixture struct {
 	r        *runner.Runner
 	cfg      runner.Config
 	leased   bool
-	// If unassigned is true, Slot fails. slotTakes is how long each call of Slot takes.
+	// unassigned makes Slot fail with lease.ErrNotAssigned.
 	unassigned bool
-	slotTakes  time.Duration
-	log        *lockedBuffer
-	stop       func()
+	// slotTakes is how long each call of Slot takes.
+	slotTakes time.Duration
+	log       *lockedBuffer
+	stop      func()
 
 	mu      sync.Mutex
 	rows    map[spec.ProbeID]prober.Target
@@ -160,7 +161,7 @@ func (b *fixture) lease(uid string, epoch int64) {
 
 var _ runner.Lease = (*lease.Lease)(nil)
 
-// leases and addresses are separate types because both interfaces have a Release method.
+// leases implements runner.Lease. The fixture itself can't, because Deps.Addresses needs a different method with the name Release.
 type leases struct{ *fixture }
 
 func (l leases) Live(uid string, epoch int64) bool {

@@ -14,15 +14,15 @@ import (
 
 // Limits for the details in a container's history.
 const (
-	// keptAttempts is how many recent probe attempts are searched when building the termination record of a killed instance.
+	// keptAttempts is how many of a probe's recent attempts are searched for those that caused a container to be killed.
 	keptAttempts = 32
 	// logLines and logBytes limit the log excerpt.
 	logLines = 5
 	logBytes = 4 << 10
 )
 
-// addDetailsLocked answers the state machine's requests. It adds probe attempts or memory use to termination records, and saves
-// the records.
+// addDetailsLocked gives the pod's state machine the probe attempts or memory use that it needs to explain why an instance ended.
+// It then saves the pod's state.
 func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {

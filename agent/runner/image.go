@@ -17,12 +17,13 @@ import (
 const (
 	// defaultPath is the value of PATH if the image does not set that variable. Docker and containerd use the same default.
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-	// maxImageGroups and maxImageVolumes limit what an image adds to a container. Real images have a few of each.
+	// maxImageGroups and maxImageVolumes limit the user groups and volumes that an image adds to a container. Real images have a
+	// few of each.
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
-// applyImage completes cfg with an image's defaults, following the kubelet and containerd. On entry, cfg must have the manifest's
-// Argv, Env, WorkingDir and StopSignal.
+// applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in Argv,
+// Env, WorkingDir and StopSignal from the pod's spec.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	if len(sc.Command) == 0 {
 		entrypoint := img.Entrypoint
@@ -71,7 +72,7 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 // applyImageUser sets UID, GID and Groups, and returns the user's home directory.
 func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) (string, error) {
 	ps, cs := &p.Spec.Security, &sc.Security
-	user, _, _ := strings.Cut(img.User, ":") // Kubernetes drops the image's group
+	user, _, _ := strings.Cut(img.User, ":") // like Kubernetes, ignore the group in "user:group"
 	if uid := cmp.Or(cs.RunAsUser, ps.RunAsUser); uid != nil {
 		user = strconv.FormatInt(*uid, 10)
 	}

@@ -10,15 +10,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// limiterState is the agent's side of the restart limiter for one pod: the coordinator's permit and the last report.
+// limiterState is the agent's side of the restart limiter for one pod. It holds the coordinator's decision whether the pod may
+// restart, and what the agent last reported about the pod's restarts.
 type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// releasedAt is the time at which the agent allowed one restart by itself, while it had no coordinator. It is zero if there
-	// is no such permission.
+	// releasedAt is when the agent allowed this pod one restart, because no coordinator was connected to decide. It is zero if
+	// that has not happened, or if the pod has restarted since.
 	releasedAt time.Time
-	// These fields record the last report that was sent, and its restart time. They are valid only if everSent is true.
-	sent        spec.RestartReport
+	// sent is the last report that was sent to the coordinator. It is valid only if everSent is true.
+	sent spec.RestartReport
+	// sentRestart is the time of the last restart that was reported to the coordinator.
 	sentRestart time.Time
 	everSent    bool
 	// savedRestart is the time of the last restart that was saved to disk.
@@ -48,7 +50,7 @@ func (g *limiterState) restore(k *limiterRecord) {
 	}
 }
 
-// enable turns the limiter on or off. Permits arrive separately, through SetRestartPermits.
+// enable turns the restart limiter on or off for the pod. Permission to restart arrives separately, through SetRestartPermits.
 func (g *limiterState) enable(on bool) {
 	switch {
 	case !on:
@@ -58,8 +60,8 @@ func (g *limiterState) enable(on bool) {
 	}
 }
 
-// SetRestartPermits replaces the restart permits of all pods. If a pod has no permit in the list, its limiter is turned off. The
-// call also marks the coordinator as connected.
+// SetRestartPermits applies the coordinator's decisions about which pods may restart after a liveness failure. Pods that are not
+// in the list may restart without limit. The call also marks the coordinator as connected.
 func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -86,8 +88,8 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected records that the session has ended. Restart permits stay valid. Until the next session, the runner itself allows
-// deferred restarts, at a slow rate.
+// Disconnected records that the session has ended. A pod that had the coordinator's permission to restart keeps it. Until the
+// next session, the Runner itself allows deferred restarts, at a slow rate.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,7 +136,7 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 	}
 }
 
-// syncLimiterLocked saves and reports any change in the pod's restart state.
+// syncLimiterLocked saves a new liveness restart of the pod to disk. It also wakes NextRestarts if there is anything new to report.
 func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	if !pe.limiter.on {
 		return
@@ -151,8 +153,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport returns the pod's restart report and the time of its last restart. The third result is true if either value
-// differs from the last report that was sent. The report's Ago field is not set.
+// restartReport returns what the coordinator's restart limiter needs to know about the pod, and the time of the pod's last
+// liveness restart. The third result is true if either has changed since it was last sent. The report's Ago field is not set.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -162,8 +164,9 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts waits until some restart reports have changed, and returns those reports. With all=true, it immediately returns
-// the reports of all pods that use the restart limiter. It fails only when ctx ends.
+// NextRestarts returns the next reports to send to the coordinator's restart limiter. It waits until some pods' reports have
+// changed, and returns only those. With all=true, it immediately returns the reports of all pods that use the limiter. It fails
+// only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

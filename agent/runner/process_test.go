@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// node is a runner with real processes.
+// node is a Runner that starts real processes.
 type node struct {
 	*runner.Runner
 	events *event.Recorder

@@ -37,8 +37,9 @@ type puller struct {
 	entry *podEntry
 	pod   *spec.Pod
 	sc    *spec.Container
-	// These fields are a snapshot from the start of the pull: the pull secrets, and whether the node already had the image.
-	auth   []container.DockerConfig
+	// auth has the pod's pull secrets, as they were when the pull began.
+	auth []container.DockerConfig
+	// stored is true if the node already had the image when the pull began.
 	stored bool
 }
 
@@ -64,7 +65,8 @@ func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	})
 }
 
-// update runs the callback under the runner's lock, and then syncs the pod. It does nothing if the pod was removed during the pull.
+// update calls the given function while holding Runner.mu, and then runs the pod's state machine. It does nothing if the pod was
+// removed during the pull.
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
@@ -128,8 +130,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. A pod's events
-// are rate-limited, so it records an event only for updates 1, 4, 16 and so on.
+// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. It also records
+// the 1st, 4th, 16th (and so on) update as an event. More would exceed the rate limit for a pod's events.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Reports is a queue that passes probe reports from the prober to the runner. It has its own lock, so a report can be added even
-// while the runner holds its lock and calls the prober.
+// Reports is a queue that passes probe reports from the prober to the Runner. It has its own lock, because the Runner calls the
+// prober while holding Runner.mu. Using that lock here could deadlock.
 type Reports struct {
 	added chan struct{}
 

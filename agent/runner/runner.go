@@ -27,7 +27,7 @@ type Runner struct {
 	listNow       chan struct{} // makes listLoop list the runtime's pods immediately
 	wake          chan struct{} // makes Run recompute its timer
 	statusReady   chan struct{} // wakes the method Next
-	reopen        chan struct{} // requests a new session, so that pods with an expired lease can restart
+	reopen        chan struct{} // asks the agent to reconnect; see Reopen
 	restartsReady chan struct{} // wakes NextRestarts
 	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
@@ -40,21 +40,22 @@ type Runner struct {
 	pods map[container.PodRef]*podEntry
 	// session is the number of the newest session that has sent assignments.
 	session int64
-	// These fields track the calls to Runtime.List: the sequence number of the latest call, and whether any call has returned all pods.
-	listing     uint64
+	// listing counts the calls of Runtime.List, including one that is in progress.
+	listing uint64
+	// complete is true once a call of Runtime.List has returned all pods.
 	complete    bool
 	diskFailed  bool
 	statusQueue []*podEntry
-	// disconnectedAt is the time at which the session ended, or zero while connected. releasedAt maps the UID of a Deployment to
-	// the last time at which the runner allowed a deferred restart without a coordinator.
+	// disconnectedAt is when the last session ended, or when the agent started. It is zero while connected.
 	disconnectedAt time.Time
-	releasedAt     map[string]time.Time
+	// releasedAt records, by Deployment UID, when the Runner last allowed a deferred restart without a coordinator.
+	releasedAt map[string]time.Time
 }
 
-// podEntry is the runner's state for one binding. It is guarded by Runner.mu.
+// podEntry is the Runner's state for one pod at one epoch. It is guarded by Runner.mu.
 type podEntry struct {
 	ref container.PodRef
-	// pod and machine are nil for an orphan, which is a running pod without a state file or an assignment.
+	// pod and machine are nil for an orphan: a pod that the runtime lists, but that has neither a state file nor an assignment.
 	pod        *spec.Pod
 	machine    *pod.Machine
 	class      spec.FailoverClass
@@ -62,53 +63,60 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
-	// removed means that the pod is no longer assigned. The entry is deleted after the pod has stopped.
+	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
 	removed bool
 	// spared is true if the pod may keep running although it is not assigned. See Assignments.SpareOthers.
 	spared bool
 
 	seen pod.Observed
-	// minListing is the sequence number of the first Runtime.List call that will show the effect of the pod's last action. Until
-	// that call returns, the entry is stale, and podEntry.seen must not be used.
+	// minListing is the number of the first Runtime.List call that is sure to show the effect of the pod's last action. The
+	// results of earlier calls are ignored for this pod.
 	minListing uint64
-	stale      bool
+	// stale means that the seen field may be outdated. No actions are planned until Runtime.List has refreshed it.
+	stale bool
 
 	status spec.PodStatus
-	// stopped means that the pod has stopped permanently. durable means that the stop is saved on disk and may be reported.
-	stopped, durable bool
-	// fenced means that the pod's lease has expired. fencedIn is the session in which that happened. Only a later session can
-	// restart the pod.
-	fenced   bool
+	// stopped means that the pod has stopped permanently.
+	stopped bool
+	// durable means that the state file records the pod as stopped. Only then may the coordinator be told.
+	durable bool
+	// fenced means that the pod was killed because its lease expired.
+	fenced bool
+	// fencedIn is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
+	// start again.
 	fencedIn int64
 	slot     int
-	// decided is the time at which the pod was last synced. recheck is the time at which it must be synced again, or zero if no
-	// sync is scheduled.
-	decided, recheck time.Time
-	rows             map[spec.ProbeID]rowState
-	removing         bool
+	// decided is when the pod's state machine last ran.
+	decided time.Time
+	// recheck is when the pod's state machine must run again, or zero if no time is set.
+	recheck  time.Time
+	rows     map[spec.ProbeID]rowState
+	removing bool
 	// written maps each volume to the version of its content that was last written.
 	written map[string]volumeVersion
 	limiter limiterState
-	// costs tracks the probe cost of each container that has a CPU limit.
+	// costs tracks the CPU time used by probes, for each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
 	nextCostCheck time.Time
 	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
 	// links contains the environment variables for Services, as they were when a container last started.
 	links []string
-	// pulls maps each container to the function that cancels its latest pull. images maps each container to the result of that pull.
-	pulls  map[string]context.CancelFunc
+	// pulls maps each container to the function that cancels its latest image pull.
+	pulls map[string]context.CancelFunc
+	// images maps each container to the image from its latest pull.
 	images map[string]*container.Image
 
 	dirty, saving bool
 	saveAfter     time.Time
-	// saved, if not nil, receives the result of the next state write.
+	// saved, if not nil, receives the result of the next write of the pod's state file.
 	saved chan error
 
 	queued bool
-	// unacked counts the statuses that were sent but not acknowledged. sentAt is when the last one was sent.
+	// unacked counts the pod's statuses that were sent to the coordinator but not acknowledged.
 	unacked int
-	sentAt  time.Time
+	// sentAt is when the pod's status was last sent.
+	sentAt time.Time
 }
 
 // rowState records the settings that the runner last passed to the prober for one probe.
@@ -173,7 +181,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// syncDue applies the queued probe reports and syncs the pods that need it. It returns the time at which it should be called again.
+// syncDue applies the queued probe reports and runs the state machines of the pods that need it. It returns the time at which it
+// should be called again.
 func (r *Runner) syncDue() (next time.Time) {
 	byUID := r.deps.Reports.take()
 	r.mu.Lock()
@@ -245,8 +254,7 @@ func (r *Runner) listLoop(ctx context.Context) {
 	}
 }
 
-// applyListing updates the pod entries from the runtime's list of pods, and syncs the entries that changed. n is the sequence
-// number of the list.
+// applyListing updates the pods with the result of the nth call of Runtime.List, and runs the state machines of those that changed.
 func (r *Runner) applyListing(n uint64, l container.List) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -270,7 +278,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		}
 		p := listed[pe.ref]
 		if p == nil && !l.Complete {
-			continue // an incomplete listing does not prove that the pod is gone
+			continue // a partial list does not prove that the pod is gone
 		}
 		seen := r.observed(pe, p)
 		changed := pe.stale || !sameObserved(&pe.seen, &seen)
@@ -283,7 +291,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
-		// Skip unchanged pods. A change in any pod triggers a listing of all pods, and there may be hundreds.
+		// Skip unchanged pods most of the time. This loop runs whenever any pod changes, and there may be hundreds of pods.
 		if changed || pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval {
 			r.syncLocked(pe)
 		}
@@ -329,8 +337,8 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether pe must stop before the other binding can start. That is the case if pe is older, and both have the
-// same pod UID or name.
+// precedes reports whether pe must stop before the given pod can start. That is the case if pe has a lower epoch, and both have
+// the same UID or name.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
@@ -411,7 +419,8 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	}
 }
 
-// syncOrphanLocked removes an unknown pod after the coordinator has confirmed that it is not assigned.
+// syncOrphanLocked handles a pod that the runtime lists, but that has no state file. It removes the pod once the coordinator has
+// confirmed that it is not assigned.
 func (r *Runner) syncOrphanLocked(pe *podEntry) {
 	switch {
 	case pe.seen.Known && !pe.seen.Exists && !pe.removing:
@@ -481,12 +490,12 @@ func (r *Runner) event(pe *podEntry, name, kind, reason, message string) {
 	r.eventLocked(pe, pod.Event{Type: kind, Reason: reason, Message: message, Container: name})
 }
 
-// active reports whether the pod is known, has a sandbox and has neither stopped nor finished.
+// active reports whether the pod has a spec and a sandbox, and has neither stopped nor finished.
 func (pe *podEntry) active() bool {
 	return pe.pod != nil && pe.seen.Exists && !pe.stopped && !pe.status.Phase.Final()
 }
 
-// forgetLocked deletes the entry and the state file of a pod that has no processes left.
+// forgetLocked removes a pod from r.pods and deletes its state file. The pod must have no processes left.
 func (r *Runner) forgetLocked(pe *podEntry) {
 	for id := range pe.rows {
 		r.deps.Prober.Remove(id)
@@ -496,7 +505,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.releaseLocked(pe)
 	}
 	r.unlinkLocked(pe)
-	for _, o := range r.pods { // wake the pods that this one may have blocked
+	for _, o := range r.pods { // wake newer pods that may be waiting for this one to stop
 		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() {
 			o.recheck = time.Now()
 			wake.Notify(r.wake)
@@ -504,7 +513,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	}
 }
 
-// releaseLocked frees the address and the fence slot of a pod that has no processes left.
+// releaseLocked frees a pod's IP address and the slot that holds its lease deadline. The pod must have no processes left.
 func (r *Runner) releaseLocked(pe *podEntry) {
 	r.releaseAddressLocked(pe)
 	if pe.slot != 0 && r.deps.Lease != nil {

@@ -219,7 +219,7 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		}
 		b.stop()
 		b.start()
-		b.settle(time.Minute) // the runner has no coordinator during this time
+		b.settle(time.Minute) // no assignments arrive during this time
 		if after := b.mustStatus("a", 1); !reflect.DeepEqual(before, after) {
 			t.Errorf("status\n%+v\nwas\n%+v", after, before)
 		}
@@ -794,7 +794,7 @@ func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
 	})
 }
 
-// inodes returns the inode number of each file in dir. Rewriting a file changes its inode.
+// inodes returns the inode number of each file in dir. Each write of a state file switches it between two inodes.
 func inodes(t *testing.T, dir string) map[string]uint64 {
 	t.Helper()
 	all := map[string]uint64{}
@@ -868,7 +868,7 @@ func TestLocalPodsReportsLiveBindings(t *testing.T) {
 		if !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		b.refuse(true) // the deadline has passed, but the process is still listed
+		b.refuse(true) // the lease has expired, but the runtime still lists the pod
 		if got := is()["b"]; got.Live {
 			t.Errorf("live only because its process runs: %v", got)
 		}

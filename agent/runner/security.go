@@ -33,7 +33,7 @@ func (r *Runner) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.C
 	return nil
 }
 
-// applyHostUser sets the user and groups of a container without an image. cfg.Hidden must already be set.
+// applyHostUser sets the user and groups of a container that runs a host program, not an image. cfg.Hidden must already be set.
 func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
 	cfg.UID, cfg.GID = r.cfg.RunAsUID, r.cfg.RunAsGID
 	uid, gid := cmp.Or(cs.RunAsUser, ps.RunAsUser), cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
@@ -93,7 +93,7 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 	return groups
 }
 
-// userNamespace reports whether the pod's containers with an image run in a user namespace.
+// userNamespace reports whether the pod gets a user namespace. Only containers that run from an image use it.
 func (r *Runner) userNamespace(p *spec.Pod) bool {
 	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }

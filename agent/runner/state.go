@@ -47,14 +47,15 @@ func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write stores a record atomically. If the pod must not run again, write also calls fsync, so that the record survives a power failure.
+// write replaces the pod's state file atomically. If the pod must not run again, write also calls fsync, so that the file
+// survives a power failure.
 func (r *Runner) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
-	if len(data) > maxStateBytes { // drop the probe attempts, so that the rest can be saved
+	if len(data) > maxStateBytes { // drop the probe history, so that the rest can be saved
 		rec.Checkpoint.DropAttempts()
 		if data, err = json.Marshal(rec); err != nil {
 			return err
@@ -140,8 +141,7 @@ func (r *Runner) read(path string) (*record, error) {
 	return &rec, nil
 }
 
-// saveLocked writes the pod's record in the background. If a write is already in progress, only one more write follows, no matter
-// how often saveLocked is called.
+// saveLocked writes the pod's state file in the background. Calls that arrive during a write are merged into one more write.
 func (r *Runner) saveLocked(pe *podEntry) {
 	if pe.pod == nil {
 		return
@@ -156,7 +156,7 @@ func (r *Runner) saveLocked(pe *podEntry) {
 		defer func() { <-r.writeSlots }()
 		r.mu.Lock()
 		for pe.dirty {
-			if r.pods[pe.ref] != pe { // the entry was deleted
+			if r.pods[pe.ref] != pe { // the pod was removed from r.pods
 				break
 			}
 			rec, saved := pe.record(), pe.saved
@@ -184,7 +184,7 @@ func (r *Runner) saveLocked(pe *podEntry) {
 	})
 }
 
-// save writes the pod's record and waits for the result. Only one call for a pod may be in flight.
+// save writes the pod's state file and waits for the result. Calls for the same pod must not overlap.
 func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	saved := make(chan error, 1)
 	r.mu.Lock()
@@ -249,7 +249,7 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 // unlinkLocked deletes the state file of a pod whose entry has been removed from r.pods.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		return // saveLocked will delete the file when its write ends, unless a new entry now owns the file
+		return // a write in progress deletes the file when it ends; a pod that was added again still needs it
 	}
 	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
 		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)

@@ -51,8 +51,8 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods returns the bindings on this node and whether they are live. It first waits up to firstListWait for the runtime to
-// list all its pods.
+// LocalPods returns the bindings on this node. A fenced pod is marked Live if its lease has not expired, and any other pod if its
+// sandbox runs. LocalPods first waits up to firstListWait for the runtime to list all its pods.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -93,7 +93,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
-		if r.pods[pe.ref] != pe && !pe.durable { // skip a deleted entry, unless it has a final status to report
+		if r.pods[pe.ref] != pe && !pe.durable { // skip a removed pod, unless its stop must still be reported
 			continue
 		}
 		pe.unacked++
@@ -107,8 +107,8 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 }
 
 // Acked handles the coordinator's reply to a status report. The first list contains the bindings whose status was stored. The
-// second contains bindings that do not belong to this node. The runner stops the pods in the second list, unless
-// Assignments.SpareOthers applies.
+// second contains bindings that do not belong to this node. Acked stops those pods, except the ones that Assignments.SpareOthers
+// keeps running.
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -212,7 +212,7 @@ func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	case a.Op == specs.OpEqualTo:
 		return append(program, bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: high, SkipTrue: after}, loadLow,
 			bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: low, SkipTrue: over}), nil
-	case a.Op == specs.OpMaskedEqual && a.ValueTwo == 0: // the value is the mask
+	case a.Op == specs.OpMaskedEqual && a.ValueTwo == 0: // a.Value is the mask
 		return append(program, bpf.JumpIf{Cond: bpf.JumpBitsSet, Val: high, SkipTrue: after}, loadLow,
 			bpf.JumpIf{Cond: bpf.JumpBitsSet, Val: low, SkipTrue: over}), nil
 	case a.Op == specs.OpLessThan && high == 0:

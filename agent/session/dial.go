@@ -13,9 +13,11 @@ import (
 
 const (
 	// connectTimeout limits the time to open a TCP connection. After this time, the agent tries the next coordinator.
-	// handshakeTimeout is longer, because TLS handshakes are slow while all agents reconnect. singleHandshakeTimeout applies if
-	// there is only one coordinator. It is longer still, because a retry would only add load to that coordinator.
-	connectTimeout, handshakeTimeout, singleHandshakeTimeout = 2 * time.Second, 15 * time.Second, time.Minute
+	connectTimeout = 2 * time.Second
+	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are slow while all agents reconnect.
+	handshakeTimeout = 15 * time.Second
+	// singleHandshakeTimeout replaces handshakeTimeout if there is only one coordinator. A retry would only add to its load.
+	singleHandshakeTimeout = time.Minute
 	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
 	// for each received message. That ping would cost more than a lease renewal does.
 	window = 1 << 20

@@ -99,7 +99,7 @@ func TestPortForwardClosesWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
 	withSession(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / chunkBytes { // fill the inbox
+		for range maxInbox / chunkBytes { // fill the agent's input buffer
 			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.dial = func(context.Context, int) (container.Conn, error) {

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxInbox is the number of unacknowledged input bytes that the coordinator may send.
+// maxInbox limits the input of one exec, port-forward or image import, in bytes, that the agent has received but not yet read.
 const maxInbox = 64 << 10
 
 // interact serves an exec, image or port-forward request on a separate bidirectional stream, with flow control in both directions.

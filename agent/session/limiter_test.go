@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartReports returns the restart reports that were received in the n-th session.
+// restartReports returns the restart reports that the coordinator has received in session n, counted from 0.
 func (w *world) restartReports(n int) (reports []*agentv1.RestartWord) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

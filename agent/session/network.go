@@ -25,11 +25,12 @@ type Network struct {
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
 const maxNetworkNodes = 1 << 16
 
-// networkParts assembles the Network from a full sync and later updates. A full sync or an update may be split into several messages.
+// networkParts assembles the Network from the coordinator's messages: first the complete state, and then changes. Both may be
+// split into several messages.
 type networkParts struct {
 	own, pool netip.Prefix
 	nodes     map[string]spec.NetworkNode
-	began     bool // the full sync has started
+	began     bool // the first message of the complete state has arrived
 	open      bool // more messages of the current update will follow
 }
 

@@ -90,8 +90,8 @@ func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
 	return out
 }
 
-// gather adds the assignments from one message to the given set. A set may be split into several messages. gather also updates
-// the probe handles, which are the numbers that identify probes on the wire.
+// gather adds the assignments from one message to *set. The coordinator may split an update into several messages. gather also
+// records the number that identifies each probe on the wire.
 func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

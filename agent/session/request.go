@@ -89,7 +89,7 @@ func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttemp
 // historyAttempts is the number of recent attempts per probe that are sent with a container's history.
 const historyAttempts = 8
 
-// sendHistory sends the termination records and recent probe attempts of a pod, one message per container.
+// sendHistory sends the past terminations and recent probe attempts of a pod's containers, one message per container.
 func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.EvidenceAsk) error {
 	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
@@ -110,8 +110,12 @@ func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agen
 	return nil
 }
 
-// chunkBytes and chunkResults limit the size of one response message.
-const chunkBytes, chunkResults = 32 << 10, 1000
+const (
+	// chunkBytes limits the output data, such as logs, in one response message.
+	chunkBytes = 32 << 10
+	// chunkResults limits the number of probe attempts in one message of a probe history.
+	chunkResults = 1000
+)
 
 // responseWriter sends the response to a coordinator's request as a stream of chunks.
 type responseWriter struct {

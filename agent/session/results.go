@@ -24,7 +24,7 @@ type observed struct {
 
 // Results queues probe attempts and verdicts until a session sends them. It is safe for concurrent use.
 type Results struct {
-	// changed is notified when there is something to send before the next renewal.
+	// changed is notified when there is something to send that can't wait for the next lease renewal.
 	changed chan struct{}
 
 	mu       sync.Mutex

@@ -38,12 +38,12 @@ import (
 )
 
 const (
-	// welcomeTimeout limits the wait for Welcome, and fullSyncTimeout limits the wait for the full sync after it.
-	//
-	// welcomeTimeout is long because a coordinator admits reconnecting agents in batches, and a retry would go to the back of the
-	// queue. gRPC keepalives detect a dead coordinator sooner.
-	welcomeTimeout, fullSyncTimeout = time.Minute, 15 * time.Second
-	// minRetry and maxRetry limit the back-off between attempts to open a session.
+	// welcomeTimeout limits the wait for the coordinator's Welcome message. It is long because a coordinator admits reconnecting
+	// agents in batches, and a retry would go to the back of the queue. gRPC keepalives detect a dead coordinator sooner.
+	welcomeTimeout = time.Minute
+	// fullSyncTimeout limits the time from the Welcome message until all assignments have arrived.
+	fullSyncTimeout = 15 * time.Second
+	// minRetry and maxRetry are the first and the largest back-off before a reconnect. The actual pause is a random part of the back-off.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
 	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
 	// costs a disk sync and a write to the store.
@@ -56,9 +56,12 @@ const (
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
 	maxRenewalResults = 128
-	// batchStatuses and batchEvents limit the number of items in one message. No more statuses are added once a message has
-	// reached batchBytes, because a coordinator accepts at most 4 MiB.
-	batchStatuses, batchEvents, batchBytes = 200, 200, 1 << 20
+	// batchStatuses limits the number of pod statuses in one message.
+	batchStatuses = 200
+	// batchEvents limits the number of events in one message.
+	batchEvents = 200
+	// batchBytes is the message size at which no more pod statuses are added. A coordinator accepts at most 4 MiB.
+	batchBytes = 1 << 20
 )
 
 // Lease is the part of lease.Lease that a session uses. The methods are documented on that type.
@@ -137,9 +140,9 @@ type Deps struct {
 	Events  Events
 	// Usage is optional. Without it, no resource usage is reported.
 	Usage Usage
-	// Images is nil on a node that does not run images. If Images is set, the function Standby is called with the list of images
-	// to pull in advance. Standby must not block.
-	Images  container.Images
+	// Images is nil on a node that does not run images.
+	Images container.Images
+	// Standby receives the images to pull in advance for a failover. It is called only if Images is set, and must not block.
 	Standby func([]prepull.Image)
 	Log     *slog.Logger
 }
@@ -148,7 +151,7 @@ type Deps struct {
 type Session struct {
 	cfg  Config
 	deps Deps
-	// generation is the cluster generation from the last Welcome. Only Run accesses it.
+	// generation is the cluster's generation number from the coordinator's last Welcome message. Only Run accesses it.
 	generation int64
 
 	mu      sync.Mutex
@@ -159,7 +162,7 @@ type Session struct {
 // New returns a Session. It does not connect before Run.
 func New(cfg Config, deps Deps) *Session { return &Session{cfg: cfg, deps: deps} }
 
-// Up reports whether a session is open. If not, it also returns the error that ended the last attempt.
+// Up reports whether a session is open. If not, it also returns why the last session ended or could not be opened.
 func (s *Session) Up() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -172,7 +175,8 @@ func (s *Session) setUp(up bool, err error) {
 	s.up, s.lastErr = up, err
 }
 
-// Run keeps a session open until ctx ends, reconnecting with back-off. It sends Bye before it returns.
+// Run keeps a session open until ctx ends, reconnecting with back-off. If a session is open at that time, Run tells the
+// coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
 	pause := time.Duration(0)
 	var repeats telemetry.Repeats
@@ -220,7 +224,7 @@ var (
 	errAddressLost = errors.New("this machine has lost the address of its node")
 )
 
-// runOnce runs one session from Hello to its end. opened reports whether the coordinator accepted it.
+// runOnce opens one session and runs it until it ends. The first result reports whether the coordinator accepted the session.
 func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
 	conn, err := s.cfg.Dial(ctx, lastErr)
@@ -234,7 +238,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
 	}
-	// The streams outlive ctx briefly, so that Bye can still be sent.
+	// The streams outlive ctx briefly, so that the Bye message can still be sent.
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	stream, err := client.Connect(streamCtx)
@@ -320,7 +324,7 @@ type connection struct {
 	assigned chan struct{}
 
 	mu      sync.Mutex
-	synced  bool // the full sync has arrived
+	synced  bool // the complete list of assignments has arrived in this session
 	handles map[spec.ProbeID]uint32
 }
 
@@ -362,8 +366,8 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 			return gctx.Err()
 		}
 		g.Go(func() error { return o.report(gctx) })
-		// The runner requests a new session to restart pods whose lease has expired. Handle such requests only after the full
-		// sync. The full sync restarts these pods too, so earlier requests are obsolete.
+		// A pod whose lease has expired can restart only in a new session, which Reopen requests. Read Reopen only after all
+		// assignments have arrived. Their arrival restarts such pods and clears earlier requests.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()
@@ -429,7 +433,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Held: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
-			// Renewals must stay small and fast, so a large batch is left to the main stream.
+			// Renewals must stay small and fast. If many probe results are queued, the main stream sends them instead.
 			if o.deps.Results.queued() <= maxRenewalResults {
 				m.Results = o.batch(false)
 			} else {

@@ -50,7 +50,7 @@ type world struct {
 	t *testing.T
 	s *Session
 
-	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty full sync.
+	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
 	opening func(l *link) error
 
 	mu       sync.Mutex
@@ -500,7 +500,7 @@ func TestARenewalGoesOutEveryInterval(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		time.Sleep(10*renewEvery + renewEvery/2)
 		synctest.Wait()
-		// Expect one renewal at the start, one after the full sync, and one per interval.
+		// Expect one renewal at the start, one after the assignments arrive, and one per interval.
 		if n := len(w.renewals); n != 12 {
 			t.Fatalf("%d renewals", n)
 		}
@@ -1164,7 +1164,7 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
 	withSession(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / chunkBytes { // fill the inbox
+		for range maxInbox / chunkBytes { // fill the agent's input buffer
 			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.command = func(ctx context.Context, _ container.Interaction) (int32, error) {

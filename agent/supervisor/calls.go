@@ -23,9 +23,9 @@ type plannedSyscall struct {
 	op   string
 	trap uintptr
 	args [5]uintptr
-	// These fields control what happens if the call fails. The tolerated errno counts as success. If the call is marked as a
-	// condition, a failure only skips the next call.
-	tolerate  syscall.Errno
+	// tolerate is an error that counts as success.
+	tolerate syscall.Errno
+	// If condition is true, a failure of this call is not fatal. It only causes the next call to be skipped.
 	condition bool
 }
 
@@ -73,8 +73,8 @@ func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
 }
 
-// resetSignals adds the calls that restore the default action of all signals. This is needed because Go's signal handlers can't
-// run after a fork. Also, a container must not start with any signal ignored.
+// resetSignals adds the system calls that restore the default action of all signals. Go's signal handlers can't run after a fork.
+// Also, a container must not start with any signal ignored.
 func (c *syscallList) resetSignals() {
 	defaultAction := unsafe.Pointer(new([4]uint64)) // a struct sigaction
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {

@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CgroupDir is the mount point of the container's own cgroups inside an image.
+// CgroupDir is the path at which a container that runs from an image sees its own cgroups.
 const CgroupDir = "/sys/fs/cgroup"
 
-// joinCgroups adds the calls that move the child into the container's cgroups.
+// joinCgroups adds the system calls with which a forked process joins the container's cgroups.
 func (c *initConfig) joinCgroups(child *syscallList) error {
 	for _, f := range c.Cgroups {
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)

@@ -156,7 +156,7 @@ type ExecConn struct {
 	in   *bufio.Reader
 }
 
-// Attach connects to an instance's exec server.
+// Attach opens a connection for running commands in a container instance.
 func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, error) {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {

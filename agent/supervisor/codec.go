@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// message is a value that can be sent in a frame. It is encoded as a sequence of fields. Each field consists of a tag byte, a
-// uvarint length, and the value. Integers are encoded as varints. A slice is encoded as one field per element, all with the same
-// tag. Zero values are omitted, except in slices.
+// message is a value that the supervisor's protocol can carry. It is encoded as a sequence of fields. Each field consists of a
+// tag byte, a uvarint length, and the value. Integers are encoded as varints. A slice is encoded as one field per element, all
+// with the same tag. Zero values are omitted, except in slices.
 type message interface {
 	// fields returns pointers to the message's fields, indexed by tag. Tags start at 1 and must never change or be reused.
 	fields() []any

@@ -10,21 +10,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These are the packet types of the control socket. The socket connects the supervisor with three processes of a container: the
-// setup process, the init and the exec server. The type is the packet's first byte. The init and the exec server run inside the
-// container, so their packets are untrusted.
+// These are the packet types of a container's control socket. The type is the packet's first byte. The socket connects the
+// supervisor with the container's setup process, init process and exec server, which doc.go describes. The last two run inside
+// the container, so their packets are untrusted.
 const (
-	ctlForked  = 'F' // from the init: it is ready and waits for ctlGo
-	ctlGo      = 'G' // to the init: start the command
+	ctlForked  = 'F' // from the init process: it waits for ctlGo
+	ctlGo      = 'G' // to the init process: start the container's command
 	ctlMain    = 'M' // from the command's process just before exec, to report its PID
 	ctlStarted = 'S' // from the setup process: the command is running
 	ctlRefused = 'R' // from the setup process: the start failed; the error message follows
-	ctlConn    = 'C' // to the exec server: serve the attached connection
-	ctlExited  = 'X' // from the init: the command exited; see exitPacket
+	ctlConn    = 'C' // to the exec server: serve the connection whose descriptor comes with this packet
+	ctlExited  = 'X' // from the init process: the command exited; see exitPacket
 	maxCtl     = 1 << 10
 )
 
-// The file descriptors passed to a setup process. The init inherits the first two.
+// These are the file descriptors of the process that sets up a container. The container's init process inherits the first two.
 const (
 	initCtlFD = 3 + iota
 	initConfFD
@@ -42,7 +42,7 @@ type initConfig struct {
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// slack is the timer slack of the container's commands in nanoseconds. The init itself uses TimerSlack.
+	// slack is the Linux timer slack of the container's commands, in nanoseconds. The init process itself uses TimerSlack.
 	slack int
 }
 
@@ -53,7 +53,7 @@ func (c *initConfig) fields() []any {
 	}
 }
 
-// read decodes the file at initConfFD.
+// read loads the configuration from the inherited descriptor initConfFD.
 func (c *initConfig) read() error {
 	var st unix.Stat_t
 	if err := unix.Fstat(initConfFD, &st); err != nil {
@@ -90,15 +90,16 @@ func sendControl(kind byte, text string) {
 type controlPacket struct {
 	kind byte
 	body []byte
-	// At most one of these fields is valid. A socket with SO_PASSCRED receives the sender's PID. Other sockets can receive a file
-	// descriptor. fd is -1 if none was received.
-	fd, sender int
+	// fd is the file descriptor that came with the packet, or -1. It is always -1 on a socket with SO_PASSCRED.
+	fd int
+	// sender is the PID of the sending process. It is set only on a socket with SO_PASSCRED.
+	sender int
 }
 
 // readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
 func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	// The buffer has room only for the credentials, so the kernel drops any descriptor that a container sends to the supervisor.
-	// This is deliberate, since even closing such a descriptor could block.
+	// This buffer has room only for the sender's credentials, so the kernel drops any descriptor that a container sends to the
+	// supervisor. This is deliberate, since even closing such a descriptor could block.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {

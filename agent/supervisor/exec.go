@@ -22,11 +22,11 @@ import (
 // maxExecs limits the concurrent exec connections of one container. Further connections are refused.
 const maxExecs = 64
 
-// envExec is the environment variable that identifies all processes of one exec.
+// envExec is the environment variable that marks an exec command and its descendants, so that all of them can be found and killed.
 const envExec = "MUSTER_EXEC"
 
-// execServer runs probes, hooks and "muster exec" in a container. As a child of the init it already has the container's
-// namespaces, limits and privileges, so an exec costs only a fork.
+// execServer runs probes, hooks and "muster exec" in a container. It is a child of the container's init process, so it already
+// has the container's namespaces, limits and privileges. Running a command therefore costs only a fork.
 type execServer struct {
 	conf initConfig
 
@@ -54,10 +54,10 @@ func runExecServer() int {
 			go p.serve(packet.fd)
 		}
 	}
-	// Without a PID namespace, the kernel does not kill the container's processes, so kill them here. Kill the init last. While
-	// the init exists, it adopts orphaned processes, so they can be found among its descendants.
+	// The supervisor has exited. Without a PID namespace, the kernel does not kill the container's processes, so kill them here.
+	// Kill the init process last: it adopts orphans, so all other processes are its descendants.
 	init := os.Getppid()
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // check that the parent is still the init
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // the parent is still the init process
 		unix.Kill(init, unix.SIGSTOP)
 		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
 		unix.Kill(init, unix.SIGKILL)
@@ -69,7 +69,7 @@ func runExecServer() int {
 // thread after every exec.
 func resetSIGCHLD() {
 	var defaultAction [4]uintptr // a struct sigaction: handler, flags, restorer, mask
-	// A failure only costs some CPU time.
+	// Ignore a failure: Go's handler then stays installed, which only costs some CPU time.
 	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&defaultAction)), 0, 8, 0, 0)
 }
 
@@ -183,7 +183,8 @@ func (p *execServer) serve(fd int) {
 	}
 }
 
-// outputPollDelay is how long to wait before polling a command's output pipes. Most probes exit sooner, and so need only one poll.
+// outputPollDelay is how long to wait for a command to exit before also watching its output pipes. Most probes exit sooner, and
+// so need only one poll call.
 const outputPollDelay = 20 * time.Millisecond
 
 // exec runs a command and captures its output. It returns when the command exits, even if a child process keeps the pipes open.
@@ -213,7 +214,7 @@ func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	return reply, err
 }
 
-// newMarker returns a unique envExec entry for the environment of an exec.
+// newMarker returns the environment variable envExec with a unique value, as NAME=VALUE.
 func (p *execServer) newMarker() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -221,7 +222,7 @@ func (p *execServer) newMarker() string {
 	return envExec + "=" + strconv.Itoa(os.Getpid()) + "-" + strconv.Itoa(p.execSeq)
 }
 
-// execProcess is the running command of an exec.
+// execProcess is a running command that the exec server has started.
 type execProcess struct {
 	pid, pidfd int
 	marker     string

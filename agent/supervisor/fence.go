@@ -15,23 +15,22 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// guardTimeout limits the wait for the guard to send the fence page.
+// guardTimeout limits the wait for the guard to send the shared memory with the lease deadlines.
 const guardTimeout = 5 * time.Second
 
-// podFence stops a pod at its lease deadline. It performs the steps that the state machine fence.Supervisor returns. The kill
-// timer is armed whenever a process of the pod is running. The timer is never set later than the deadline that was read from the
-// fence page.
+// podFence stops a pod at its lease deadline. It performs the steps that the state machine fence.Supervisor returns. While any
+// process of the pod runs, a kernel timer is set to kill the pod. The timer is never set later than the lease deadline.
 type podFence struct {
 	pod   *pod
 	page  *MappedPage
 	timer *killTimer
 
-	mu    sync.Mutex // held during each step, so that the state machine and the timer agree
+	mu    sync.Mutex // keeps the state machine and the timer consistent
 	steps *fence.Supervisor
 }
 
-// startFence maps the fence page into memory and arms the kill timer. It fails with CodeFenced if the lease ends in less than
-// fence.MinTimeToStart.
+// startFence maps the shared memory with the lease deadlines, and sets a timer that kills the pod at its deadline. It fails with
+// CodeFenced if the lease ends in less than fence.MinTimeToStart.
 func startFence(p *pod) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -60,8 +59,8 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.pod.rec.FenceSlot, f.pod.rec.Epoch)
 }
 
-// advance performs the state machine's steps until it reaches a Wait or Term step, which it returns. It reads the deadline from
-// the fence page again before every step.
+// advance performs the steps that fence.Supervisor requests. It stops at the first Wait or Term step, and returns that step. It
+// reads the lease deadline again before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -91,7 +90,7 @@ func (f *podFence) mayStart() error {
 	return nil
 }
 
-// run rearms the timer whenever the deadline changes. If the deadline is about to pass, it sends the stop signal to all containers.
+// run keeps the kill timer in sync with the lease deadline. If the lease is about to expire, it sends the stop signal to all containers.
 func (f *podFence) run() {
 	for {
 		step, err := f.advance()
@@ -112,5 +111,5 @@ func (f *podFence) run() {
 	for _, in := range all {
 		in.term()
 	}
-	atomicfile.Write(FencedFile, nil, 0o600) // errors are ignored, because the agent also sees the expiry in the fence page
+	atomicfile.Write(FencedFile, nil, 0o600) // ignore errors: the agent also sees the expired lease in shared memory
 }

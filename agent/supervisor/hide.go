@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountInfo is one line of /proc/self/mountinfo. It records which directory (root) of which file system (device) is mounted where
-// (point).
+// mountInfo is one line of /proc/self/mountinfo.
 type mountInfo struct {
-	id          uint64
-	device      string
-	root, point string
+	id     uint64
+	device string // the file system, as MAJOR:MINOR
+	root   string // the mounted directory, as a path inside that file system
+	point  string // the mount point
 }
 
 func mountTable() ([]mountInfo, error) {
@@ -27,7 +27,7 @@ func mountTable() ([]mountInfo, error) {
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	var all []mountInfo
 	for line := range strings.Lines(text) {
-		f := strings.Split(line, " ") // other white space can be part of a path
+		f := strings.Split(line, " ") // split only at spaces, because a path may contain other white space
 		if len(f) < 5 {
 			continue
 		}
@@ -40,13 +40,13 @@ func mountTable() ([]mountInfo, error) {
 	return all, nil
 }
 
-// location identifies a file in two ways: by its path in this mount namespace, and by its file system (device) and its path
-// inside that file system (root).
+// location identifies a file both in this mount namespace and inside its file system.
 type location struct {
-	device, root string
-	path         string
-	inode        uint64
-	mount        uint64
+	device string // the file system, as MAJOR:MINOR
+	root   string // the path inside that file system
+	path   string // the path in this mount namespace
+	inode  uint64
+	mount  uint64
 }
 
 func locate(path string, table []mountInfo) (location, error) {
@@ -71,7 +71,7 @@ func within(path, dir string) bool {
 // hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data marks which of the hidden directories are muster data directories, by path. Bind mounts of their subdirectories are
+	// data maps each path in dirs to whether it is a muster data directory. Bind mounts of a data directory's subdirectories are
 	// hidden too, except for the pod's own directory.
 	data map[string]bool
 	pod  location
@@ -110,7 +110,7 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	return h, nil
 }
 
-// outermost returns the topmost hidden directory that contains the given path, or the path itself if there is none.
+// outermost returns the topmost directory in h.dirs that contains the given path. If there is none, it returns the path itself.
 func (h *hider) outermost(pods string) string {
 	for _, d := range h.dirs {
 		if within(pods, d.path) {
@@ -120,9 +120,9 @@ func (h *hider) outermost(pods string) string {
 	return pods
 }
 
-// hideInVolumes masks the hidden directories inside volumes that come from the host. To do so, it temporarily mounts the volumes
-// in the scratch directory. It cannot trust the final mount points, because the image and the pod's other containers control
-// those paths.
+// hideInVolumes hides muster's own directories inside volumes that come from the host. To do so, it temporarily mounts the
+// volumes in the scratch directory. It cannot trust the final mount points, because the image and the pod's other containers
+// control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -153,7 +153,8 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide masks every path through which a hidden directory is visible. It only considers mounts at or below the given directory.
+// hide puts an empty mount over every path through which a directory in h.dirs is visible. It only considers mounts at or below
+// the given directory.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil

@@ -53,7 +53,7 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// In a shared PID namespace, the holder must run to reap orphans. Otherwise it can stay stopped under ptrace.
+	// If the containers share this PID namespace, its PID 1 must run to reap orphans. Otherwise PID 1 can stay stopped under ptrace.
 	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
@@ -95,7 +95,7 @@ func (h *holder) close() {
 	*h = holder{lifeline: -1, podNS: -1, supervisorNS: -1}
 }
 
-// killHolder kills the holder and waits until the main loop has reaped it.
+// killHolder kills the pod's PID 1, and waits up to killTimeout until the supervisor has reaped it.
 func (p *pod) killHolder() {
 	for end := time.Now().Add(killTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		p.mu.Lock()
@@ -110,7 +110,8 @@ func (p *pod) killHolder() {
 	}
 }
 
-// runHolder reaps orphans until the supervisor exits. It catches all signals, because containers in a shared PID namespace can signal it.
+// runHolder is the main function of the pod's PID 1. It reaps orphans until the supervisor exits. It catches all signals, because
+// containers in a shared PID namespace can signal it.
 func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)

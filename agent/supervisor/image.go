@@ -69,8 +69,8 @@ func imageMounts(c *initConfig) error {
 // reopenStdin reopens stdin from the container's /dev/null. The original stdin is the host's /dev/null, and the container's root
 // user could change its owner and mode through /dev/stdin.
 //
-// reopenStdin fails if a volume has replaced /dev/null. The masking of files in /proc relies on this check too, because it mounts
-// /dev/null over them.
+// reopenStdin fails if a volume has replaced /dev/null. protectProc relies on this check, because it mounts /dev/null over files
+// to hide them.
 func reopenStdin() error {
 	var st unix.Stat_t
 	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
@@ -148,7 +148,7 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	return os.Chdir(dir)
 }
 
-// systemMounts mounts /dev and /sys below the working directory, which is the future root.
+// systemMounts mounts dev and sys in the working directory, which later becomes the container's root.
 func (c *initConfig) systemMounts() error {
 	for _, dir := range []string{"proc", "dev", "sys"} {
 		switch fi, err := os.Lstat(dir); {
@@ -204,7 +204,7 @@ func (c *initConfig) mountDev() error {
 }
 
 func (c *initConfig) mountSys() error {
-	if c.isolation == IsolationUser { // this mode may not mount a new sysfs, so reuse the host's /sys
+	if c.isolation == IsolationUser { // a non-root agent can't mount a new sysfs, so reuse the host's /sys
 		sys, err := readOnlyTree("/sys")
 		if err != nil {
 			return err
@@ -329,8 +329,8 @@ func createEmpty(path string, isDir bool) error {
 	return os.NewSyscallError("create "+path, unix.Mknod(path, unix.S_IFREG|0o644, 0))
 }
 
-// tryImage tests whether this machine can run images by mounting an empty image in dir. It prints the error, if any. It runs in
-// the same namespaces as a setup process.
+// tryImage tests whether this machine can run images by mounting an empty image in dir. It prints any error except a full disk.
+// It needs the same kinds of namespaces as the process that sets up a container.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
 	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))
@@ -344,7 +344,7 @@ func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	if err == nil {
 		err = pivotRoot()
 	}
-	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full disk is temporary
+	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full disk does not mean that images are unsupported
 		os.Stdout.WriteString(err.Error())
 	}
 	return 0

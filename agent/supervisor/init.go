@@ -13,28 +13,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The init is process 1 of a container. It starts the command, forwards signals to it, reaps orphans, and reports the command's exit.
-// It starts the exec server when the first exec arrives.
+// The init process is PID 1 of a container. It starts the command, forwards signals to it, reaps orphans, and reports the
+// command's exit. It starts the exec server when the first exec request arrives.
 //
-// The init is a fork of the setup that never calls exec, so it has no working Go runtime, and it discards the memory that it has
-// inherited. The functions marked nosplit run in it. They must not allocate, lock, store pointers or use global variables.
+// The init process is forked from the setup process and never calls exec. It therefore has no working Go runtime, and it discards
+// the memory that it has inherited. The functions marked nosplit run in it. They must not allocate, lock, store pointers or use
+// global variables.
 
-// initPlan lists the system calls that the init makes before it enters its main loop.
+// initPlan lists the system calls that a container's init process makes before it enters its main loop.
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// These are the system calls of two processes. The init runs the first list before it forks. Its child runs the second list.
-	confine, command syscallList
-	// commandIsInit swaps the roles of the init and its child after the fork. If it is true, PID 1 executes the command, and the
-	// child only starts the exec server.
+	// confine lists the calls with which the init process isolates itself, before it forks.
+	confine syscallList
+	// command lists the calls that execute the container's command after the fork.
+	command syscallList
+	// commandIsInit makes the container's command PID 1. The init process then executes the command itself, and its forked child
+	// only starts the exec server.
 	commandIsInit bool
-	// report is the pipe that carries a failure to the setup process. If the command starts successfully, the pipe closes without
-	// any data.
+	// report is a pipe through which the forked processes send a childFailure to the setup process. If the command starts
+	// successfully, the pipe closes without any data.
 	report  [2]int
 	failure childFailure
 }
 
-// initState contains all data that the init's main loop uses. It lives in a separate mapping outside the Go heap.
+// initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
 	// main and server are the PIDs of the command and the exec server, or 0.
 	main, server uintptr
@@ -57,8 +60,8 @@ type exitPacket struct {
 	status uint32
 }
 
-// newInitState allocates the init's state in a new memory mapping. The last argument is the content of /proc/self/maps, read
-// before this call. The init discards the memory that is listed there, so the list must not include the new mapping.
+// newInitState allocates an initState in a new memory mapping. The last argument is the content of /proc/self/maps, read before
+// this call. The init process frees the anonymous memory listed there, so the list must not include the new mapping.
 func newInitState(server *program, maps string) (*initState, error) {
 	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
@@ -86,16 +89,16 @@ func newInitState(server *program, maps string) (*initState, error) {
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
 	ranges := anonymousRanges(maps)
-	if !isDynamic(maps) { // a build with glibc must keep these ranges, because the kernel writes thread data to them
+	if !isDynamic(maps) { // with glibc, the forked process needs all ranges, because the kernel writes thread data to them
 		ranges = excludeFromFork(ranges, address(server))
 	}
 	copy(s.garbage[:], ranges)
 	return s, nil
 }
 
-// excludeFromFork prevents the init from inheriting the address ranges that lie far above the Go heap, and returns the remaining
-// ranges. The excluded ranges contain the allocator's metadata, and would make the fork slow. The last argument is any address in
-// the Go heap.
+// excludeFromFork prevents a forked process from inheriting the address ranges that lie far above the Go heap. It returns the
+// remaining ranges. The excluded ranges contain the allocator's metadata, and would make the fork slow. The last argument is any
+// address in the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
@@ -123,7 +126,7 @@ func anonymousRanges(maps string) (all [][2]uintptr) {
 	return all
 }
 
-// start forks the init, and waits until the command is running or has failed to start.
+// start forks the container's init process, and waits until the container's command is running or has failed to start.
 func (p *initPlan) start(s *initState) error {
 	errno := p.fork(s)
 	runtime.KeepAlive(p)
@@ -138,7 +141,7 @@ func (p *initPlan) start(s *initState) error {
 	return nil
 }
 
-// fork creates the init and runs its main loop. It returns only in the parent, the setup process.
+// fork creates the container's init process. It returns only in the parent; the child runs its main loop forever.
 //
 //go:nosplit
 //go:norace

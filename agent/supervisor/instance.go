@@ -25,32 +25,31 @@ type instance struct {
 	rec ContainerRecord
 	ctl *net.UnixConn
 	log *logFile
-	// oomFile is the cgroup file that counts OOM kills. oomBefore is the count when this instance started.
-	oomFile   string
+	// oomFile is the cgroup file that counts OOM kills.
+	oomFile string
+	// oomBefore is the number of OOM kills in oomFile when this instance started.
 	oomBefore int64
 	// started is closed when the start has succeeded, or has failed with startErr.
 	started  chan struct{}
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// The first group waits until the setup and init processes are reaped. The second waits for the goroutines that read the
-	// output pipes.
-	unreaped, streams sync.WaitGroup
-	pipes             [2]*os.File
-	stopSignal        syscall.Signal
+	// unreaped counts the instance's setup and init processes until they are reaped.
+	unreaped sync.WaitGroup
+	// streams counts the goroutines that read the output pipes.
+	streams    sync.WaitGroup
+	pipes      [2]*os.File
+	stopSignal syscall.Signal
 
 	// The remaining fields are guarded by pod.mu.
-	//
-	// An instance is starting until its command runs. During that time, the pod's state shows the container's previous instance,
-	// if there is one.
-	starting       bool
-	previous       *instance
-	setup          int // PID of the setup process; also the init's session ID and process group ID
-	pid            int // PID of the init; 0 until ctlForked arrives, and after the init is reaped
-	main           int // PID of the command; after its exit, another process may have this PID
+	starting       bool      // the command has not started yet
+	previous       *instance // the container's previous instance, or nil; reported in place of this one during the start
+	setup          int       // PID of the setup process; also the Unix session ID and process group ID of the init process
+	pid            int       // PID of the init process; 0 before that process is ready, and after it is reaped
+	main           int       // PID of the command; after its exit, another process may have this PID
 	killed         bool
 	status         exitStatus
-	statusReported bool // the init has reported the command's exit status
+	statusReported bool // the init process has reported the command's exit status
 	stopRequested  bool
 	stored         bool
 }
@@ -100,7 +99,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	if err != nil {
 		return err
 	}
-	var opened []int // descriptors passed to the child
+	var opened []int // descriptors to pass to the setup process
 	closeOpened := func() {
 		for _, fd := range opened {
 			unix.Close(fd)
@@ -161,7 +160,8 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// fork starts the container's setup process. It runs on the main thread, which also becomes the parent of the container's init.
+// fork starts the process that sets up the container. It runs on the main thread, which also becomes the parent of the
+// container's init process.
 func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
 	users, err := p.userNamespaces(cfg)
@@ -202,7 +202,8 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 	return nil
 }
 
-// admit records the init's PID. It lets the init start the command, unless the lease is about to expire or the instance was killed.
+// admit records the PID of the container's init process, and lets it start the command. If the lease is about to expire or a kill
+// was requested, admit kills the process instead.
 func (in *instance) admit(pid int) error {
 	p := in.pod
 	var err error
@@ -212,7 +213,7 @@ func (in *instance) admit(pid int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
-		return nil // the init has already exited, and the setup process will report the error
+		return nil // the init process has already exited, and the setup process will report the error
 	}
 	in.pid, p.children[pid] = pid, in
 	in.unreaped.Add(1)
@@ -224,7 +225,7 @@ func (in *instance) admit(pid int) error {
 	return err
 }
 
-// listen handles the control packets from the setup process and the init.
+// listen handles the packets that the container's processes send on the control socket.
 func (in *instance) listen() {
 	p := in.pod
 	conn, err := in.ctl.SyscallConn()
@@ -297,13 +298,13 @@ func (in *instance) watch() {
 	default:
 		r.Reason = ReasonError
 	}
-	in.stored = in.starting // if the start failed, do not write a record
+	in.stored = in.starting // if the start failed, pretend that the state file is written, so that storeLocked skips it
 	in.storeLocked()
 	p.changedLocked()
 	close(in.done)
 	p.mu.Unlock()
 	select {
-	case p.forks <- func() {}: // wake the main loop, which retries if the record could not be written
+	case p.forks <- func() {}: // wake the main loop, which retries if the state file could not be written
 	case <-time.After(time.Second):
 	}
 	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
@@ -351,8 +352,8 @@ func (in *instance) term() {
 	}
 }
 
-// termLocked sends the stop signal directly to the container's main process. It bypasses the init, which may lack permission to
-// forward the signal if the entrypoint has switched to another user.
+// termLocked sends the stop signal directly to the container's main process. The init process may lack permission to forward the
+// signal if the entrypoint has switched to another user.
 func (in *instance) termLocked() {
 	if in.pid == 0 {
 		return
@@ -364,10 +365,10 @@ func (in *instance) termLocked() {
 			return
 		}
 	}
-	unix.Kill(in.pid, in.stopSignal) // signal PID 1 instead: either it is the command, or the command has exited
+	unix.Kill(in.pid, in.stopSignal) // signal the init process instead: either it is the command, or the command has exited
 }
 
-// kill kills the container's init. If the container has its own PID namespace, the kernel then kills its other processes.
+// kill kills the container's init process. If the container has its own PID namespace, the kernel then kills its other processes.
 // Otherwise pod.reap kills them.
 func (in *instance) kill() {
 	in.pod.mu.Lock()

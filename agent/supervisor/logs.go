@@ -29,7 +29,7 @@ type logFile struct {
 	f       *os.File
 	size    int64
 	dropped int64
-	// unreported counts the lines that were dropped since the last notice about dropped lines was written to the log.
+	// unreported counts the dropped lines that the log does not mention yet. The next successful write adds a notice about them.
 	unreported int64
 	buf        []byte
 }
@@ -42,7 +42,8 @@ type logStream struct {
 	part []byte
 }
 
-// maxFinalReads limits the number of reads after a pipe's deadline has passed. It is enough to empty a pipe of the default size, 64 KiB.
+// maxFinalReads limits the number of reads after a pipe's deadline has passed. This many reads can empty a pipe of the default
+// size, 64 KiB.
 const maxFinalReads = 3
 
 // consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,

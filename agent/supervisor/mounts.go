@@ -17,9 +17,9 @@ const privateTmp = "/tmp"
 // maxShadowEntries is the largest number of entries in a directory that shadowDir can replace with a writable copy.
 const maxShadowEntries = 4096
 
-// hostMounts sets up the mounts of a container without an image: the host's files, a private /tmp, the pod's directory and the
-// volumes. If a missing mount point lies inside a volume, it is created in that volume. Other missing mount points are created in
-// a tmpfs (see shadowDir), so that the host is not modified.
+// hostMounts sets up the mounts of a container that runs a host program. The container sees the host's files, a private /tmp, the
+// pod's directory and the volumes. If a missing mount point lies inside a volume, it is created in that volume. Other missing
+// mount points are created in a tmpfs (see shadowDir), so that the host is not modified.
 func hostMounts(c *initConfig) error {
 	podDir := filepath.Dir(c.workDir)
 	hidden, err := newHider(c.Hidden, podDir)
@@ -51,12 +51,12 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // use the private /tmp, because it may cover the pods directory
+		scratch = privateTmp // the pods directory may be below /tmp, where the next mount would hide it
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	if err := hidden.hide("/"); err != nil { // do this first, or ensureMountPoint could copy a hidden directory
+	if err := hidden.hide("/"); err != nil { // hide muster's directories first, or ensureMountPoint could expose their content
 		return err
 	}
 	for _, m := range mounts {
@@ -83,12 +83,14 @@ type openMount struct {
 	Mount
 	tree  int
 	isDir bool
-	// resolved is Target with all symlinks resolved. In parentResolved, the last path element is left unresolved.
-	resolved, parentResolved string
+	// resolved is Target with all symlinks resolved.
+	resolved string
+	// parentResolved is Target with the symlinks resolved in all path elements but the last.
+	parentResolved string
 }
 
 // openMounts opens the sources of all mounts, before other mounts can hide them. The first element of the result is the pod's
-// work directory, which will be mounted at podTarget.
+// shared directory (MUSTER_POD_DIR), which will be mounted at podTarget.
 func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMount, err error) {
 	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
 		open, err := c.openMount(m)
@@ -276,7 +278,7 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 			err = unix.Mknodat(fd, file, unix.S_IFREG|0o644, 0)
 		}
 	}
-	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink points outside
+	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink leaves the volume
 		if errors.Is(err, left) {
 			return nil
 		}
@@ -402,9 +404,9 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 	return os.NewSyscallError("create "+path, err)
 }
 
-// hostDevices is the directory in which shadowDir mounts the host's /dev when it makes a writable copy of /dev. The copy can then
-// use one symlink per device, which is much cheaper than one mount per device. The cost matters because every container needs
-// such a copy to add /dev/termination-log.
+// hostDevices is the subdirectory of a container's /dev in which shadowDir mounts the host's /dev. Most devices then need only a
+// symlink, which is much cheaper than a mount. The cost matters because /dev is rebuilt at each container start, to add
+// /dev/termination-log.
 const hostDevices = ".host"
 
 // shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a

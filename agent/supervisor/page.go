@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// PageName is the name of the fence page's memfd.
+	// PageName is the name of the memfd that contains the lease deadlines. See [MappedPage].
 	PageName = "muster-fence"
-	// PageBytes is the size of the fence page.
+	// PageBytes is the size of the shared memory that contains the lease deadlines.
 	PageBytes = 64 << 10
 	// GuardSocket is the name of the guard's Unix socket in the data directory.
 	GuardSocket = "guard.sock"
@@ -33,8 +33,8 @@ type MappedPage struct {
 	ino   uint64
 }
 
-// These constants describe the layout of a slot in 64-bit words. A slot is one pod's part of the fence page. Slot 0 is reserved
-// for a hash of the boot ID.
+// These constants describe the layout of a slot in 64-bit words. A slot is one pod's part of a MappedPage. Slot 0 is reserved for
+// a hash of the boot ID.
 const (
 	slotWords    = 8
 	wordEpoch    = 0
@@ -42,8 +42,8 @@ const (
 	wordArmed    = 2
 )
 
-// MapPage maps the fence page with the file descriptor fd into memory. On success it takes ownership of fd. If the page is new,
-// MapPage marks it with the current boot ID. It rejects a page that is marked with another boot ID.
+// MapPage maps the shared memory with the lease deadlines, given its descriptor. On success it takes ownership of fd. If the
+// memory is new, MapPage marks it with the current boot ID. It rejects memory that is marked with another boot ID.
 func MapPage(fd int) (*MappedPage, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -75,7 +75,7 @@ func bootTag() uint64 {
 	return tag | 1
 }
 
-// CheckPage returns an error unless fd is a fence page of the current boot.
+// CheckPage returns an error unless [MapPage] accepts fd. It leaves fd open.
 func CheckPage(fd int) error {
 	p, err := MapPage(fd)
 	if err != nil {
@@ -84,7 +84,7 @@ func CheckPage(fd int) error {
 	return unix.Munmap(p.mem)
 }
 
-// Same reports whether p and q map the same page.
+// Same reports whether p and q map the same shared memory.
 func (p *MappedPage) Same(q *MappedPage) bool { return p.ino == q.ino }
 
 // Close unmaps the page and closes its descriptor. The page must not be used afterwards.
@@ -110,7 +110,8 @@ func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline returns the slot's deadline. It returns 0 if the slot belongs to another epoch, in which case the pod must not run.
+// Deadline returns the lease deadline in the given slot, on the [Boottime] clock. It returns 0 if the slot belongs to another
+// epoch, in which case the pod must not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
 	if int64(atomic.LoadUint64(p.word(slot, wordEpoch))) != epoch {
@@ -119,14 +120,14 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns the deadline that the supervisor of the given slot has published. The supervisor's kill timer fires no later than
-// this time. Armed returns 0 if the supervisor has not set the timer.
+// Armed returns the latest time at which the kill timer of the slot's pod can fire, on the [Boottime] clock. It returns 0 if the
+// pod's supervisor has not set the timer.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest deadline of all slots, including the slots of pods that the agent does not know. It checks two values
-// per slot: the deadline that the agent has granted, and the deadline of the supervisor's kill timer.
+// Latest returns the latest lease deadline of all pods, on the [Boottime] clock. This includes pods that the agent does not know.
+// It checks two values per pod: the deadline that the agent has granted, and the deadline of the supervisor's kill timer.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -146,7 +147,7 @@ func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && Boottime() >= armed-fence.KillLead
 }
 
-// FetchPage requests the fence page from the guard of dataDir and maps it.
+// FetchPage gets the shared memory with the lease deadlines from the node's guard, and maps it. The guard's socket is in dataDir.
 func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	conn, err := Dial(ctx, dataDir, GuardSocket)
 	if err != nil {

@@ -27,7 +27,7 @@ const (
 	MaxContainers = 64
 	// maxConns limits a supervisor's concurrent connections. Further connections are closed immediately.
 	maxConns = 256
-	// startTimeout is how long a container's setup and init may take to start the command.
+	// startTimeout limits the time to set up a container and start its command.
 	startTimeout = 10 * time.Second
 	// drainTimeout is how long to wait for EOF on a container's output after it has exited.
 	drainTimeout = 200 * time.Millisecond
@@ -46,7 +46,7 @@ type pod struct {
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
 	conns chan struct{}
-	users []uintptr // see userNamespaces
+	users []uintptr // descriptors of the pod's user namespaces; see userNamespaces
 
 	mu       sync.Mutex
 	newest   map[string]*instance
@@ -85,8 +85,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := os.Chdir(dir); err != nil {
 		return nil, nil, err
 	}
-	// The lock is held until this process exits. The agent removes the pod record under the same lock, so a supervisor cannot
-	// start for a removed pod.
+	// The lock is held until this process exits. The agent deletes PodFile under the same lock, so a supervisor cannot start for
+	// a removed pod.
 	lock, err := unix.Open(LockFile, unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -137,7 +137,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	return p, l, nil
 }
 
-// loop runs on the main thread. It forks and reaps child processes. If a container record could not be written, loop tries again.
+// loop runs on the main thread. It forks and reaps child processes, and retries failed writes of the containers' state files.
 func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	retry := time.NewTimer(time.Hour)
 	for {
@@ -157,8 +157,8 @@ func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	}
 }
 
-// reap reaps all child processes that have exited. If a container has no PID namespace of its own and its init has exited, reap
-// also kills the container's remaining processes.
+// reap reaps all child processes that have exited. If a container has no PID namespace of its own and its init process has
+// exited, reap also kills the container's remaining processes.
 func (p *pod) reap() {
 	orphans := false
 	for {
@@ -171,7 +171,7 @@ func (p *pod) reap() {
 			break
 		}
 		switch in := p.children[pid]; {
-		case ws.Stopped(): // the holder has stopped under ptrace
+		case ws.Stopped(): // not an exit: the pod's PID 1 has stopped under ptrace
 		case pid == p.holder.pid:
 			p.holder.close()
 		case in != nil:
@@ -191,21 +191,21 @@ func (p *pod) reap() {
 	}
 }
 
-// orphans returns the processes that are left over from containers whose init has exited. It searches the descendants of the
-// supervisor and of the holder.
+// orphans returns the processes that are left over from containers whose init process has exited. It searches the descendants of
+// the supervisor and of the pod's PID 1.
 func (p *pod) orphans() iter.Seq[int] {
 	all := Stats()
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Add the holder only if it exists. Otherwise its PID is 0, which would match unrelated processes: a parent in another PID
-	// namespace also appears as PID 0.
+	// Search below the supervisor and the pod's PID 1, if that exists. Never add PID 0: it would match unrelated processes,
+	// because a parent in another PID namespace appears as PID 0.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
 	}
 	for _, in := range p.newest {
-		if in.starting { // the instance's init may not be in p.children yet
+		if in.starting { // spare a starting container, whose init process may not be in p.children yet
 			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
 		}
 	}
@@ -223,7 +223,7 @@ func (p *pod) orphans() iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// storeAll writes all unsaved container records and reports whether it succeeded.
+// storeAll writes the state file of each container that has unsaved changes, and reports whether all writes succeeded.
 func (p *pod) storeAll() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -386,7 +386,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
-		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if the init reports no exit status
+		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if no other exit status becomes known
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
 	if cfg.Image != nil {
@@ -456,13 +456,12 @@ func (p *pod) markerEnv(image *Image) []string {
 	return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + p.rec.WorkDir}
 }
 
-// TimerSlack is the timer slack of supervisors and inits, which is how long the kernel may delay their wakeups. It reduces the
-// number of wakeups. It does not delay the fence, because POSIX timers have no slack.
-//
-// EnvTimerSlack is the environment variable that gives a supervisor the timer slack for containers, in nanoseconds. If it is
-// unset, containers inherit the supervisor's initial slack.
 const (
-	TimerSlack    = 10 * time.Millisecond
+	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod. It reduces the number of
+	// wakeups. It does not delay the fence, because POSIX timers have no slack.
+	TimerSlack = 10 * time.Millisecond
+	// EnvTimerSlack is the environment variable that gives a supervisor the timer slack for containers, in nanoseconds. If it is
+	// unset, containers inherit the supervisor's initial slack.
 	EnvTimerSlack = "MUSTER_TIMER_SLACK"
 )
 
@@ -512,7 +511,7 @@ func (p *pod) stop(b []byte) error {
 	return nil
 }
 
-// remove kills all containers and the holder. The caller then exits the process.
+// remove kills all containers and the pod's PID 1. The caller then exits the supervisor process.
 func (p *pod) remove() {
 	p.mu.Lock()
 	p.removing = true

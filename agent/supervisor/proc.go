@@ -23,10 +23,12 @@ type Stat struct {
 	State byte
 	// StartTime is in clock ticks since boot.
 	StartTime uint64
-	// CPU is the user and system time of the process. WaitedCPU is the total CPU time of its descendants that have been reaped.
-	CPU, WaitedCPU time.Duration
+	// CPU is the user and system time of the process.
+	CPU time.Duration
+	// WaitedCPU is the total CPU time of the process's descendants that have been reaped.
+	WaitedCPU time.Duration
 
-	// hasEnviron is true if the process has a nonempty environment. It is also true during an exec, when the new environment is
+	// hasEnviron is true if the process has a nonempty environment. It is also true during execve, when the new environment is
 	// not visible yet.
 	hasEnviron bool
 }
@@ -85,8 +87,8 @@ func parseStat(b []byte) (Stat, error) {
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		// The environment may appear empty during an exec. The kernel sets startcode at the end of an exec, so 0 means that one
-		// is in progress.
+		// The environment may appear empty during execve. The kernel sets the field startcode at the end of that call, so 0 means
+		// that the call is in progress.
 		s.hasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
@@ -220,8 +222,8 @@ const maxEnviron = 256 << 10
 // FindByEnv yields the live processes whose /proc/PID/environ contains any of the given NAME=VALUE entries. It cannot find
 // processes that have replaced their environment, or processes that the caller may not inspect.
 //
-// A process has no environment during an exec. This usually lasts microseconds, but longer if the process waits for CPU or disk.
-// FindByEnv first yields all other processes, and then checks such a process again until the timeout expires.
+// A process has no environment while it is in execve. This usually lasts microseconds, but longer if the process waits for CPU or
+// disk. FindByEnv first yields all other matches, and then checks such a process again until the timeout expires.
 func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		buf := make([]byte, maxEnviron)
@@ -266,7 +268,7 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 		}
 		n += k
 	}
-	if n == 0 { // the process is in an exec, or its environment is really empty
+	if n == 0 { // the process is in execve, or its environment is really empty
 		s, err := ReadStat(pid)
 		return false, err != nil || !s.hasEnviron
 	}
@@ -280,12 +282,12 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	return false, true
 }
 
-// The supervisor sets these environment variables in containers and their inits. A manifest cannot override them.
+// The supervisor sets these environment variables in the processes of a container. A manifest cannot override them.
 const (
 	EnvPodUID = "MUSTER_POD_UID"
 	EnvPodDir = "MUSTER_POD_DIR"
-	// EnvSandbox identifies the pod in a container that has an image. EnvPodDir cannot do that, because it has the same value in
-	// all such containers.
+	// EnvSandbox shows which pod a process belongs to, if its container runs from an image. EnvPodDir cannot show that, because
+	// it has the same value in all such containers.
 	EnvSandbox = "MUSTER_SANDBOX"
 )
 

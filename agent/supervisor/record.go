@@ -32,7 +32,7 @@ const (
 	upperDir        = "upper"
 )
 
-// maxRecord is the maximum size of a record file in bytes.
+// maxRecord limits the size in bytes of a stored PodRecord, SupervisorRecord or ContainerRecord.
 const maxRecord = 64 << 10
 
 // PodRecord is a supervisor's configuration. The agent writes it to PodFile.
@@ -41,22 +41,26 @@ type PodRecord struct {
 	Epoch           int64
 	Namespace, Name string
 	Hostname, IP    string
-	// FenceSlot is the pod's slot in the fence page, or 0 if the pod is not fenced.
+	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period. A pod that is stopped because of its lease gets at most fence.MaxTermLead.
+	// Grace is the pod's termination grace period. If the pod is stopped because its lease expires, the period is at most
+	// fence.MaxTermLead.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
 	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes. The pod's UID is not enough
 	// for that, because other instances of the pod have the same UID.
 	WorkDir string
-	// OwnNetwork creates a network namespace for the pod. HostIPC keeps the pod in the host's IPC namespace. Both apply only with
-	// IsolationFull.
-	OwnNetwork, HostIPC bool
-	// HostPID runs the containers in the host's PID namespace. SharePID runs them in one shared namespace, and does not work with
-	// IsolationUser.
-	HostPID, SharePID bool
-	// UserNamespace means that containers with an image run in a user namespace. The root user of that namespace owns the volumes.
+	// OwnNetwork creates a network namespace for the pod. It applies only with IsolationFull.
+	OwnNetwork bool
+	// HostIPC keeps the pod in the host's IPC namespace. It applies only with IsolationFull.
+	HostIPC bool
+	// HostPID runs the containers in the host's PID namespace.
+	HostPID bool
+	// SharePID runs the containers in one shared PID namespace. It does not work with IsolationUser.
+	SharePID bool
+	// UserNamespace gives the pod a user namespace for the containers that run from an image. The root user of that namespace
+	// owns the volumes.
 	UserNamespace bool
 	// Memory lists the pod's tmpfs directories.
 	Memory []MemoryDir
@@ -66,8 +70,8 @@ type PodRecord struct {
 type pidNamespace int
 
 const (
-	pidsOfContainer pidNamespace = iota // the kernel kills all processes when the init dies
-	pidsOfPod                           // the kernel kills all processes when the holder dies
+	pidsOfContainer pidNamespace = iota // the kernel kills all processes when the container's PID 1 dies
+	pidsOfPod                           // the kernel kills all processes when the pod's PID 1 dies
 	pidsOfNode                          // processes must be found through /proc and killed individually
 )
 
@@ -114,11 +118,14 @@ type SupervisorRecord struct {
 
 // ContainerRecord is the state of one container instance.
 type ContainerRecord struct {
-	// Name is the container's name. Instance is the instance's ID, as in [StartConfig].
-	Name, Instance string
-	Attempt        int32
-	Running        bool
-	// PID is the init's process ID in the supervisor's PID namespace, or 0 after it has exited. It is not stored on disk.
+	// Name is the container's name.
+	Name string
+	// Instance is the instance's ID, as in [StartConfig].
+	Instance string
+	Attempt  int32
+	Running  bool
+	// PID identifies the container's init process in the supervisor's PID namespace. It is 0 after that process has exited, and
+	// is not stored on disk.
 	PID               int
 	Started, Finished time.Time
 	// ExitCode is 128 + Signal if a signal killed the command.
@@ -127,8 +134,8 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is the value of State.Changes just after the instance started. If a State has a lower value, it is older than the
-	// instance. Change is set only in the response to [Client.Start].
+	// Change is the value of State.Changes just after the instance started. A State with a lower value may not show the instance
+	// yet. Change is set only in the response to [Client.Start].
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string
@@ -146,10 +153,11 @@ const (
 	ReasonSupervisorDied = "SupervisorDied"
 )
 
-// The kinds of fence. With FenceKernel the kernel kills the whole pod at its deadline. With FenceBestEffort the guard has to
-// search for remaining processes.
+// The ways in which a fenced pod is killed when its lease expires.
 const (
-	FenceKernel     = "kernel"
+	// FenceKernel means that the kernel kills all processes of the pod.
+	FenceKernel = "kernel"
+	// FenceBestEffort means that processes may survive the supervisor, and the guard has to find and kill them.
 	FenceBestEffort = "best-effort"
 )
 
@@ -158,7 +166,7 @@ func InstanceDir(name, instance string) string {
 	return filepath.Join(ContainersDir, name+"_"+instance)
 }
 
-// record is a parsed record file. The file has one NAME=VALUE line per field, in any order. Readers ignore unknown names.
+// record is a parsed file with one NAME=VALUE line per field, in any order. Readers ignore unknown names.
 type record map[string]string
 
 func readRecord(path string) (record, error) {
@@ -198,7 +206,7 @@ func (r record) time(key string) time.Time {
 	return time.Time{}
 }
 
-// recordWriter builds a record file. It replaces newlines in values with spaces.
+// recordWriter builds a file of NAME=VALUE lines. It replaces newlines in values with spaces.
 type recordWriter struct{ b []byte }
 
 func (l *recordWriter) str(key, v string) {
@@ -379,8 +387,8 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	return all, nil
 }
 
-// newerThan reports whether instance r started after instance o of the same container. It compares the attempt numbers first,
-// because the clock may have been set back. It compares the start times only if those numbers are equal.
+// newerThan reports whether instance r started after instance o of the same container. It compares the restart counts first,
+// because the clock may have been set back. It compares the start times only if the counts are equal.
 func (r record) newerThan(o record) bool {
 	if a, b := r.int("attempt"), o.int("attempt"); a != b {
 		return a > b

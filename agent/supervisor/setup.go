@@ -20,8 +20,8 @@ const maxOpenFiles = 1 << 20
 // initPrograms lists image entrypoints that must run as PID 1. For example, s6-overlay's /init refuses to run otherwise.
 var initPrograms = []string{"init", "s6-svscan", "tini", "tini-static"}
 
-// runSetup builds a container's mount namespace, starts its init as a child of the supervisor, and exits. All privileged work
-// happens here. The init keeps only the container's privileges, because the container can take control of it.
+// runSetup creates a container's mounts, starts its init process as a child of the supervisor, and exits. All privileged work
+// happens here. The init process keeps only the container's privileges, because the container can take control of it.
 func runSetup(self, args []string) int {
 	if err := setUp(slices.Concat(self, []string{"exec"}, args)); err != nil {
 		text := err.Error()
@@ -74,25 +74,25 @@ func setUp(serverArgv []string) error {
 	return plan.start(state)
 }
 
-// planStart adds the init's last system calls before the command starts. They configure what happens to the init when the
-// supervisor dies. Then they wait until the supervisor allows the start.
+// planStart adds the last system calls that the init process makes before the command starts. They decide what happens to that
+// process when the supervisor dies. Then they wait until the supervisor allows the start.
 func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The command may be PID 1 only with IsolationFull, where the death of the holder process kills the whole pod. In other
-		// modes, PID 1 must get SIGKILL when the supervisor dies. A command that is PID 1 could change this setting, as "tini -p"
+		// The command may be PID 1 only with IsolationFull, where the pod's outer PID namespace dies with the supervisor. Other
+		// modes rely on PR_SET_PDEATHSIG to kill the container. A command that is PID 1 could change that setting, as "tini -p"
 		// does.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
-	} else { // the init must outlive the supervisor, so that the exec server can find and kill the init's descendants
+	} else { // the init process must outlive the supervisor, so that the container's processes can still be found and killed
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
 	init.add("wait for the supervisor", unix.SYS_READ, initCtlFD, unsafe.Pointer(new(byte)), 1)
 }
 
-// planCommand adds the calls that execute the container's command.
+// planCommand adds the system calls that execute the container's command.
 func (c *initConfig) planCommand(main *syscallList, report int) error {
 	if len(c.Argv) == 0 {
 		return errors.New("no command")
@@ -132,8 +132,8 @@ func (c *initConfig) chownOutput(child *syscallList) {
 	}
 }
 
-// isolate sets the hostname and creates the mounts. The forked child mounts /proc, because only the child is in the container's
-// PID namespace.
+// isolate sets the hostname and creates the mounts. It leaves /proc to the forked child, because only the child is in the
+// container's PID namespace.
 func (c *initConfig) isolate(child *syscallList) error {
 	if err := os.Chdir("/"); err != nil {
 		return err
@@ -183,8 +183,8 @@ func (c *initConfig) confine(child *syscallList) error {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
 	for n := range 64 {
-		// In a user namespace, drop a capability even if this process lacks it. The child gains all capabilities when it enters
-		// the namespace.
+		// If the container uses a user namespace, drop a capability even if this process lacks it. The forked child gains all
+		// capabilities when it enters the namespace.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
@@ -212,7 +212,7 @@ func (c *initConfig) installSeccomp(child *syscallList) error {
 	case c.isolation == IsolationNone && os.Geteuid() != 0 && !c.NoNewPrivileges:
 		return errors.New("seccomp: an agent without mount namespaces can set a filter only with allowPrivilegeEscalation: false")
 	}
-	program := bytes.Clone(c.Seccomp) // the decoded slice is not aligned
+	program := bytes.Clone(c.Seccomp) // copy the bytes, because c.Seccomp may not be aligned for unix.SockFilter
 	filter := &unix.SockFprog{Len: uint16(len(c.Seccomp) / size), Filter: (*unix.SockFilter)(unsafe.Pointer(&program[0]))}
 	child.add("set seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, unsafe.Pointer(filter))
 	return nil
@@ -233,8 +233,8 @@ func (c *initConfig) switchUser(child *syscallList) {
 	child.add("switch to user "+strconv.Itoa(c.UID), unix.SYS_SETRESUID, c.UID, c.UID, c.UID)
 }
 
-// setCapabilities gives the child the capabilities that it would have after an exec: the bounding set for root, and the ambient
-// set for other users.
+// setCapabilities adds the system calls that limit the forked child to the capabilities that it would have after execve. These
+// are the bounding set for root, and the ambient set for other users.
 func (c *initConfig) setCapabilities(child *syscallList) error {
 	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
@@ -265,7 +265,7 @@ type program struct {
 }
 
 // openProgram opens the running binary, so that it can still be executed after pivot_root. A cgo build also needs the host's
-// dynamic loader and libraries, which an image lacks. openProgram finds them in the given content of /proc/self/maps, and opens
+// dynamic loader and libraries, which an image lacks. openProgram finds them in maps, the content of /proc/self/maps, and opens
 // them too.
 func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
 	p = &program{argv: argv, env: os.Environ()}

@@ -19,15 +19,16 @@ const (
 	IsolationFull Isolation = "full"
 	// IsolationUser gives each container PID, mount and UTS namespaces inside a user namespace that maps only the agent's user.
 	IsolationUser Isolation = "user"
-	// IsolationNone runs containers as plain processes, which are tracked as descendants of their init. If the init is killed
-	// first, the remaining processes can be found only by their environment (see KillPod).
+	// IsolationNone runs containers as plain processes, which are tracked as descendants of the container's init process. If that
+	// process is killed first, the others can be found only by their environment (see KillPod).
 	IsolationNone Isolation = "none"
 )
 
 // selfExe refers to the running binary, even if its file was replaced or deleted.
 const selfExe = "/proc/self/exe"
 
-// namespaces returns the attributes of a setup process, which needs a new mount namespace and the capabilities to change it.
+// namespaces returns the attributes of the process that sets up a container. Except with IsolationNone, the process gets a new
+// mount namespace and the capabilities to change it.
 func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setsid: true}
 	switch i {
@@ -82,7 +83,8 @@ func waitForExit(pid int) bool {
 	}
 }
 
-// noop tests whether a container's init could run here. It returns the exit status 0 if this process is PID 1 and can mount /proc.
+// noop tests whether a container could run in this process's namespaces. It returns the exit status 0 if this process is PID 1
+// and can mount /proc.
 func noop() int {
 	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1

@@ -17,10 +17,12 @@ func (r IDRange) podMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{{ContainerID: 0, HostID: r.First, Size: r.Size}}
 }
 
-// hostPathMap returns the ID mapping for hostPath mounts. In this mapping, ContainerID is the ID on disk. Non-root users have the
-// same ID on disk as in the container. Files of the container's root user are stored with the ID r.First. The host's root user is
-// mapped to an ID outside the pod's range. Without that entry, the kernel would deny writes to directories of the host's root
-// user, even with mode 0777.
+// hostPathMap returns the ID mapping for hostPath mounts. Here the field ContainerID means the ID on disk. The entries are:
+//
+//   - The host's root user maps to an ID outside the pod's range. If it were unmapped, the kernel would deny writes to its
+//     directories, even with mode 0777.
+//   - Non-root users have the same ID on disk as in the container.
+//   - The container's root user has the ID r.First on disk.
 func (r IDRange) hostPathMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{
 		{ContainerID: 0, HostID: r.First + r.Size, Size: 1},
@@ -40,8 +42,8 @@ func (c *StartConfig) nodeID(id int) int {
 	return id
 }
 
-// userNamespaces returns the user namespaces that a setup process receives as podUsersFD and hostPathUsersFD. Each namespace is
-// created on first use. The method must run on the main thread.
+// userNamespaces returns descriptors of the pod's user namespaces: one for its processes and, if needed, one for hostPath mounts.
+// Each namespace is created on first use. The method must run on the main thread.
 func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	if !c.mapped() {
 		return nil, nil
@@ -75,7 +77,7 @@ func newUserNamespace(self []string, ids []syscall.SysProcIDMap) (int, error) {
 	return fd, os.NewSyscallError("open a user namespace", err)
 }
 
-// mapIDs turns a detached tree into an ID-mapped mount that uses the given user namespace. Ownership on disk does not change.
+// mapIDs makes a detached mount translate file owners through the given user namespace. Ownership on disk does not change.
 func mapIDs(tree, users int) error {
 	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(users)}
 	return unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr)

@@ -126,29 +126,32 @@ func decodeError(b []byte) error {
 
 // StartConfig describes a container instance to start.
 type StartConfig struct {
-	// Name is the container's name. Instance is the instance's ID, which consists of the Attempt number, "-" and a random suffix.
-	Name, Instance string
-	Attempt        int32
-	Argv, Env      []string
-	WorkingDir     string
+	// Name is the container's name.
+	Name string
+	// Instance is the instance's ID, which consists of the Attempt number, "-" and a random suffix.
+	Instance   string
+	Attempt    int32
+	Argv, Env  []string
+	WorkingDir string
 	// UID and GID select the container's user and group. The value -1 means the supervisor's own ID.
 	UID, GID int
 	Mounts   []Mount
 	// Groups are supplemental groups.
 	Groups []int64
-	// ReadOnlyRoot makes the container's file system read-only. It does not affect Mounts or the pod's directory. If the
-	// container has no image, /tmp also stays writable.
+	// ReadOnlyRoot makes the container's file system read-only. It does not affect Mounts or the pod's directory. If Image is
+	// nil, /tmp also stays writable.
 	ReadOnlyRoot bool
 	// NoNewPrivileges prevents setuid programs from gaining privileges.
 	NoNewPrivileges bool
-	// DropCapabilities are removed from the bounding set. AmbientCapabilities are granted to non-root processes. Bit n of each
-	// mask represents capability number n.
-	DropCapabilities, AmbientCapabilities uint64
+	// DropCapabilities are removed from the bounding set. Bit n represents capability number n.
+	DropCapabilities uint64
+	// AmbientCapabilities are granted to non-root processes. Bit n represents capability number n.
+	AmbientCapabilities uint64
 	// Seccomp is an optional seccomp filter, encoded as an array of struct sock_filter.
 	Seccomp []byte
-	// Cgroups lists the container's cgroup.procs files, one per hierarchy. OOMCount is the path of the cgroup file with the
-	// "oom_kill" counter, if there is one.
-	Cgroups  []string
+	// Cgroups lists the container's cgroup.procs files, one per hierarchy.
+	Cgroups []string
+	// OOMCount is the path of the cgroup file with the "oom_kill" counter, if there is one.
 	OOMCount string
 	// Hidden lists host directories that must not be visible through any of the container's mounts.
 	Hidden []string
@@ -157,8 +160,8 @@ type StartConfig struct {
 	// StopSignal is the signal that Stop sends first; 0 means SIGTERM.
 	StopSignal int
 	// TerminationLog is the path in the container at which TerminationFile is mounted. If it is empty, the file is not mounted.
-	// FallbackToLogs is copied to the ContainerRecord.
 	TerminationLog string
+	// FallbackToLogs is copied to [ContainerRecord.FallbackToLogs].
 	FallbackToLogs bool
 }
 
@@ -176,9 +179,10 @@ func (c *StartConfig) fields() []any {
 type Image struct {
 	// ID is copied to ContainerRecord.Image.
 	ID string
-	// LayerDir contains one subdirectory per layer. Layers lists the subdirectories of this image, top layer first. It must not be empty.
+	// LayerDir contains one subdirectory per layer.
 	LayerDir string
-	Layers   []string
+	// Layers lists the subdirectories of LayerDir that form this image, top layer first. It must not be empty.
+	Layers []string
 	// Volumes are paths that stay writable under a read-only root.
 	Volumes []string
 	// PodDir is the container path at which the pod's WorkDir is mounted.

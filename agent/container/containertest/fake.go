@@ -30,8 +30,9 @@ type Behaviour struct {
 	ExitCode int32
 	// TermTakes is how long the container takes to exit after SIGTERM. If it is negative, SIGTERM is ignored.
 	TermTakes time.Duration
-	// TermCode is the exit code after SIGTERM. If it is zero, the container exits with 143, or with 0 if TermClean is true.
-	TermCode  int32
+	// TermCode is the exit code after SIGTERM. The default is 143.
+	TermCode int32
+	// TermClean changes the default of TermCode to 0.
 	TermClean bool
 	// Command, if set, is called as the container's command and returns its exit code. It overrides RunFor.
 	Command func(*Inside) int32
@@ -139,7 +140,7 @@ func (f *Fake) SetIncomplete(on bool) {
 	wake.Notify(f.changes)
 }
 
-// Calls returns the recorded calls, such as "StartContainer UID/web 0". Read-only methods are not recorded.
+// Calls returns the recorded method calls, such as "StartContainer UID/web 0". Read-only methods are not recorded.
 func (f *Fake) Calls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()

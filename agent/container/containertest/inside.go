@@ -11,10 +11,10 @@ import (
 
 // Inside is the environment that a fake container's command sees.
 type Inside struct {
-	// Hostname is the pod's hostname, UID is the container's user, and Processes is the number of running containers in its PID
-	// namespace.
-	Hostname  string
-	UID       int
+	Hostname string
+	// UID is the container's user ID.
+	UID int
+	// Processes is the number of running containers in this container's PID namespace.
 	Processes int
 
 	mounts []container.Mount

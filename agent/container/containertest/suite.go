@@ -13,8 +13,10 @@ import (
 
 // Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
 type Programs struct {
-	// Forever runs until SIGTERM kills it. IgnoreTerm ignores SIGTERM after printing the line "ready".
-	Forever, IgnoreTerm []string
+	// Forever runs until SIGTERM kills it.
+	Forever []string
+	// IgnoreTerm prints the line "ready" once it ignores SIGTERM, and then runs until it is killed.
+	IgnoreTerm []string
 	// Fill writes between 64 and 200 KiB to the directory /volume and exits with 0.
 	Fill []string
 	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a nonzero code on failure.
@@ -23,23 +25,29 @@ type Programs struct {
 	Hostname, WhoAmI, Processes []string
 	// Hog allocates more than 100 MiB and exits with 0.
 	Hog []string
-	// Exit3 exits immediately with code 3. Missing is a command that does not exist.
-	Exit3, Missing []string
+	// Exit3 exits immediately with code 3.
+	Exit3 []string
+	// Missing is a command that does not exist.
+	Missing []string
 	// Lines prints the lines "one", "two" and "three" and exits with 0.
 	Lines []string
 	// ExecOut writes "out" to stdout and "err" to stderr, without newlines, and exits with 7.
 	ExecOut []string
-	// Echo copies stdin to stdout and then writes "end" to stderr. TTY prints "yes" if its standard streams are a terminal with
-	// 100 columns, and "no" otherwise.
-	Echo, TTY []string
-	// ExecFlood prints the letter x more than 100,000 times. ExecHang never exits.
-	ExecFlood, ExecHang []string
-	// Burn allocates 32 MiB and spins until SIGTERM, in a single process.
+	// Echo copies stdin to stdout and then writes "end" to stderr.
+	Echo []string
+	// TTY prints "yes" if its standard streams are a terminal with 100 columns, and "no" otherwise.
+	TTY []string
+	// ExecFlood prints the letter x more than 100,000 times.
+	ExecFlood []string
+	// ExecHang never exits.
+	ExecHang []string
+	// Burn allocates 32 MiB and runs a busy loop until SIGTERM, in a single process.
+	Burn []string
 	// ExecBurn uses at least 100 ms of CPU time and exits with 0.
-	Burn, ExecBurn []string
+	ExecBurn []string
 }
 
-// Shell implements the programs for a host or an image with a POSIX shell.
+// Shell contains the conformance suite's commands for a host or an image with a POSIX shell.
 var Shell = Programs{
 	Forever:    []string{"/bin/sh", "-c", "sleep 3600 & wait"},
 	IgnoreTerm: []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},

@@ -68,7 +68,7 @@ func withVolume(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Nam
 
 func hostName(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
-		return // containers have the machine's hostname
+		return // without isolation, containers have the machine's hostname
 	}
 	s.pod(t)
 	for _, name := range []string{"first", "second"} {

@@ -90,7 +90,7 @@ func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
 		_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "stopped"))
 		return err == nil
 	})
-	for range 800 { // enough to fill both the control socket and the supervisor's connection limit
+	for range 800 { // enough to fill the exec server's socket buffer and reach the supervisor's connection limit
 		ctx, cancel := context.WithTimeout(b.ctx, 2*time.Millisecond)
 		b.Exec(ctx, c.ID, container.ExecConfig{Argv: []string{"true"}})
 		cancel()

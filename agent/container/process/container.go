@@ -26,7 +26,7 @@ func containerID(uid, name, instance string) container.ContainerID {
 	return container.ContainerID(idScheme + uid + "/" + name + "/" + instance)
 }
 
-// resolve splits a container ID into its pod, container name and instance.
+// resolve parses a container ID. It returns the pod, the container's name and the ID of the container instance.
 func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
 	rest, ok := strings.CutPrefix(string(id), idScheme)
 	parts := strings.Split(rest, "/")
@@ -66,7 +66,7 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	return p.container(rec), nil
 }
 
-// startConfig converts c to a supervisor request. It also acquires the image and creates the container's cgroup.
+// startConfig converts c to a request for the supervisor. It also protects the image from removal and creates the container's cgroup.
 func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
 	cfg := supervisor.StartConfig{
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
@@ -94,7 +94,8 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // volumes are owned by the mapped GID, so add that GID too
+		// A host program runs outside the pod's user namespace. To access volumes, it also needs the host GID that g maps to.
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs {
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}
@@ -128,8 +129,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. If the agent is not root, only a container with an image
-// can have them. The root user of such a container has capabilities inside its user namespace.
+// givesCapabilities reports whether the container can have capabilities. If the agent is not root, the container must run from an
+// image. Its root user then has capabilities inside its user namespace.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
@@ -179,7 +180,7 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	}
 	defer p.invalidate()
 	lifted := make(chan struct{})
-	killed := time.AfterFunc(grace, func() { // at this point the supervisor sends SIGKILL
+	killed := time.AfterFunc(grace, func() { // the supervisor sends SIGKILL when the grace period ends
 		r.liftCPULimits(p, name)
 		close(lifted)
 	})
@@ -228,7 +229,8 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	if errors.Is(err, unix.EPIPE) { // the server that runs execs has exited; reconnect, because the container's init restarts it
+	// The container's exec server has exited. The container's init process starts a new one, so reconnect.
+	if errors.Is(err, unix.EPIPE) {
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
 			return supervisor.ExecReply{}, p.execError(ctx, err)
@@ -274,8 +276,7 @@ func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.
 	return p.client.Attach(ctx, name, instance)
 }
 
-// releaseConn returns a connection to the pool of idle connections. When it sees a new instance of a container, it closes the
-// idle connections to the older instances.
+// releaseConn keeps an exec connection for reuse. If the container has restarted, it closes the idle connections to the older instances.
 func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
 	key := name + "_" + instance
 	p.mu.Lock()

@@ -54,7 +54,7 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		c.Env = append(c.Env, "MUSTER_POD_UID="+b.ref.UID)
 	})
 	living := func() int { n, _ := podProcesses(t, b.ref.UID); return len(n) }
-	// Wait for the shell's exec to finish. During an exec the environment is empty, so the process would not be counted.
+	// Wait until the shell has replaced itself with sleep. Processes are found by their environment, which is empty during execve.
 	b.until("the container's own program runs", func() bool {
 		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")
@@ -74,7 +74,7 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		{argv: []string{"sh", "-c", "exit 3"}, code: 3},
 		{argv: []string{"sh", "-c", "kill -9 $$"}, code: 137},
 		{argv: []string{"true"}},
-		{argv: []string{"sh", "-c", "sleep 1 & sleep 1 & exit 0"}},  // the children keep the pipes open
+		{argv: []string{"sh", "-c", "sleep 1 & sleep 1 & exit 0"}},  // the children keep stdout and stderr open
 		{argv: []string{"sh", "-c", "(setsid sleep 1 &) & exit 0"}}, // a daemon
 		{argv: []string{"sh", "-c", "setsid sh -c 'sleep 100' & sleep 100"}, timeout: 30 * time.Millisecond, err: container.ErrTimeout},
 		{argv: []string{"no-such-command"}, err: container.ErrCannotStart},

@@ -24,7 +24,8 @@ const killLead = fence.KillLead
 // longLease is long enough for a test's setup, even if the machine stalls for several seconds.
 const longLease = 8 * time.Second
 
-// fenced returns a fixture with a guard. The fixture's pod uses entry 3 of the fence page. Its lease expires after the given duration.
+// fenced returns a fixture with a guard. It prepares a lease that expires after the given duration, for a pod with FenceSlot 3.
+// Call ensure to create that pod.
 func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*fixture, *guard.Client) {
 	t.Helper()
 	dir := t.TempDir()
@@ -117,10 +118,10 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 		t.Fatal(err)
 	}
 	b.until("the process to be suspended", func() bool { return sup.Stopped() })
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // no effect, because a suspended supervisor cannot rearm its timer
+	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // too late: a suspended supervisor cannot postpone its kill timer
 	b.until("the pod's death", func() bool { return b.listedPod().Dead })
-	// No write may happen after the deadline. The last write should not be much earlier either. That second check has a wide
-	// margin, because a busy machine may stall the writers.
+	// The container must not write after the lease deadline. Its last write should not be much earlier either. That second check
+	// has a wide margin, because a busy machine may stall the container.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {

@@ -32,8 +32,8 @@ func (r *Runtime) volumeDir(p *pod, name string) string {
 // etcFiles lists the files in /etc that are generated for each pod.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts returns the mounts for the files in etcFiles. If the container has no image, a file is mounted only if it also exists
-// in the host's /etc.
+// etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also
+// exists in the host's /etc.
 func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
@@ -43,16 +43,17 @@ func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	return all
 }
 
-// Each pod has a private /dev/shm. Its size is the same as in containerd. Its contents count towards the containers' memory usage.
+// With full isolation and without hostIPC, a pod has a private /dev/shm. Its size is the same as in containerd. Its contents
+// count towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
 	shmSize = 64 << 20
 )
 
-// shmMount returns the mount for /dev/shm, or nil if no mount is needed. It uses the pod's private /dev/shm if that exists, and
-// otherwise the host's /dev/shm. A container with an image gets the host's /dev/shm only if hostIPC is set. For a host command,
-// the mount is omitted if it would hide the data directory.
+// shmMount returns the mount for /dev/shm, or nil if no mount is needed. It prefers the pod's private /dev/shm, and otherwise
+// uses the host's. A container that runs from an image gets the host's only if hostIPC is set. A host program gets no mount if
+// the data directory is inside /dev/shm, because the mount would hide it.
 func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
@@ -129,8 +130,8 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	return nil
 }
 
-// createPodDir creates the pod's directory and its contents. It writes the pod record last. The earlier writes need not be
-// atomic, because after a crash the agent removes every pod directory that has no record.
+// createPodDir creates the pod's directory and its contents. It writes the file supervisor.PodFile last. The earlier writes need
+// not be atomic, because after a crash the agent removes every pod directory without that file.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err

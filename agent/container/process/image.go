@@ -64,7 +64,8 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	return reason, err
 }
 
-// image acquires a container's image and returns its description for the supervisor. It returns nil for a host command.
+// image protects a container's image from removal, and returns its description for the supervisor. It returns nil if the
+// container runs a host program.
 func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image, error) {
 	switch {
 	case c.Image == "":
@@ -88,8 +89,8 @@ func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image
 	return image, nil
 }
 
-// acquire protects the image of the named container from removal. The protection ends when that container acquires its next
-// image, or when the pod is removed.
+// acquire protects the image of the named container from removal. The protection lasts until the next call for that container, or
+// until the pod is removed.
 func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
 	layers, release, err := r.cfg.Images.Acquire(id)
 	if err != nil {

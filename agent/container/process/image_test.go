@@ -64,8 +64,8 @@ func newImageFixture(t *testing.T, shape func(*container.PodConfig), change ...f
 	return b
 }
 
-// expect runs a script as a container and compares its stdout with want. The script can call "may COMMAND", which prints yes if
-// the command succeeds and no otherwise.
+// expect runs a script as a container and compares its output with want, ignoring differences in white space. The script can call
+// "may COMMAND", which prints yes if the command succeeds and no otherwise.
 func (b *fixture) expect(script, want string, change ...func(*container.ContainerConfig)) {
 	b.t.Helper()
 	got := b.output(`may() { (eval "$*") >/dev/null 2>&1 && echo yes || echo no; }; `+script, change...)

@@ -22,7 +22,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	if err != nil {
 		return 0, fmt.Errorf("exec: %w", err)
 	}
-	// Use a new connection, because the exec server runs only one command per connection at a time.
+	// Use a new connection, because the container's exec server runs only one command per connection at a time.
 	conn, err := p.client.Attach(ctx, name, instance)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, p.execError(ctx, err))
@@ -111,8 +111,9 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal creates a pseudo-terminal by opening the device at the path root/ptmx. The "resolve" argument contains flags for
-// openat2(2). If a container has replaced the device with another file, terminal returns an error.
+// terminal creates a pseudo-terminal. The argument ptmx is the path of the ptmx device, relative to the directory root. The
+// argument resolve contains flags for openat2(2). If a container has replaced the device with another file, terminal returns an
+// error.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -154,8 +155,8 @@ func (s *streams) resize(size container.TerminalSize) {
 	})
 }
 
-// copy starts the goroutines that copy the streams. Call it after the command's file descriptors were sent to the exec server. It
-// first closes those descriptors in this process, because otherwise the streams would never reach EOF.
+// copy starts the goroutines that copy the command's input and output. Call it after the files in s.child were sent to the
+// container. It first closes those files in this process, because otherwise the streams would never reach EOF.
 func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail context.CancelCauseFunc) {
 	for i, f := range s.child {
 		if i == 0 || f != s.child[0] {

@@ -137,7 +137,7 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 // SupervisorArgv returns the command that starts supervisors and the guard. It installs the embedded supervisor binary in
 // dataDir/bin, which must not be mounted noexec. It also removes other versions of the binary that are no longer running.
 //
-// If no binary is embedded, it returns a note for the user and the fallback command, such as {"/path/muster", "pod-supervisor"}.
+// If no binary is embedded, it returns fallback, such as {"/path/muster", "pod-supervisor"}, together with a note for the user.
 func SupervisorArgv(dataDir string, fallback []string) (argv []string, note string, err error) {
 	if len(embedded.Binary) == 0 {
 		return fallback, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil

@@ -180,7 +180,7 @@ func poll(t testing.TB, ctx context.Context, what string, cond func() bool) {
 	}
 }
 
-// supervisor reads the record of the pod's supervisor.
+// supervisor reads the file in which the pod's supervisor stores its PID and version.
 func (b *fixture) supervisor() supervisor.SupervisorRecord {
 	b.t.Helper()
 	r, err := supervisor.ReadSupervisorRecord(filepath.Join(b.dir, "pods", b.ref.UID+"-7"))
@@ -307,7 +307,7 @@ func TestReusedPIDIsNotMistakenForSupervisor(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.until("the process to die", func() bool { return !sup.Alive() })
-	// Simulate PID reuse by writing this process's PID to the record.
+	// Simulate PID reuse: replace the supervisor's PID in its state file with the PID of this test.
 	file := filepath.Join(b.dir, "pods", b.ref.UID+"-7", "supervisor")
 	rec, err := os.ReadFile(file)
 	if err != nil {

@@ -46,7 +46,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	}
 }
 
-// running reports whether the instance is running. It reads the record on disk, so it works without a supervisor.
+// running reports whether a container instance is running. It reads the state from disk, so it works without a supervisor.
 func (r *Runtime) running(p *pod, name, instance string) bool {
 	recs, err := supervisor.ReadContainerRecords(p.dir)
 	if err != nil {
@@ -67,8 +67,8 @@ type logReader struct {
 	out  *bufio.Writer
 	f    *os.File
 	in   *bufio.Reader
-	part []byte // a partially written entry
-	// midLine records for each stream whether its last entry was a partial line.
+	part []byte // the start of a log entry whose end has not been written yet
+	// midLine is true for stdout or stderr if the last output of that stream did not end with a newline.
 	midLine map[string]bool
 }
 
@@ -121,7 +121,7 @@ func (l *logReader) countLines(name string) (int, error) {
 	n := 0
 	in := bufio.NewReader(f)
 	for {
-		// An entry may be longer than the buffer. Only its timestamp and its full/partial flag are needed here, and both are at
+		// A log entry may be longer than the buffer. That is harmless, because only e.Time and e.Full are needed, and both are at
 		// the start of the entry.
 		line, err := in.ReadSlice('\n')
 		e, ok := supervisor.ParseLogEntry(line)
@@ -178,7 +178,7 @@ func (l *logReader) close() {
 	}
 }
 
-// next returns the next entry, or io.EOF if none is available yet. At the end of a rotated file it continues with the next file.
+// next returns the next log entry, or io.EOF if none is available yet. At the end of a rotated file it continues with the next file.
 func (l *logReader) next() (supervisor.LogEntry, error) {
 	for {
 		if l.f == nil {
@@ -234,7 +234,7 @@ func (l *logReader) rotated() (bool, error) {
 	return err == nil && pos >= have.Size(), err
 }
 
-// copy writes all currently available entries to the output.
+// copy writes all currently available log entries to l.out.
 func (l *logReader) copy(ctx context.Context) error {
 	for ctx.Err() == nil {
 		e, err := l.next()

@@ -17,7 +17,7 @@ const (
 	maxLogLines     = 80
 )
 
-// terminationMessage is the cached message of a container's newest instance.
+// terminationMessage caches the termination message of a container's newest instance.
 type terminationMessage struct{ instance, text string }
 
 // message returns an instance's termination message, or "" if it is still running.

@@ -32,18 +32,18 @@ type pod struct {
 	mu sync.Mutex
 	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
 	cached        []supervisor.ContainerRecord
-	cachedChange  int64  // State.Changes of the cached state
-	latestChange  int64  // the highest known value of State.Changes
+	cachedChange  int64  // the supervisor's change counter (State.Changes) for the cached state
+	latestChange  int64  // the highest value of that counter seen so far
 	invalidations uint64 // counts how often the cache was invalidated
 	refreshed     uint64 // the value of invalidations when the last refresh started
 	watched       bool
-	// seenRunning is the last time at which a check showed that the supervisor was not suspended.
+	// seenRunning is when the supervisor was last found not to be suspended, for example by SIGSTOP.
 	seenRunning time.Time
 
 	dead       bool
 	deadReason string
-	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
-	releases   map[string]func()                 // for each container name, the function that releases its image
+	idle       map[string][]*supervisor.ExecConn // reusable exec connections, keyed by CONTAINER_INSTANCE
+	releases   map[string]func()                 // by container name; each function allows an image to be removed
 	messages   map[string]terminationMessage     // keyed by container name
 	// removing is a lock that is held while the pod's processes are being killed. A stuck process can block this indefinitely, so
 	// the lock is a channel, which lets a caller stop waiting.
@@ -126,7 +126,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		delete(r.pods, cfg.UID)
 		r.mu.Unlock()
 	} else {
-		p.watched = true // the empty cache is valid, since there are no containers yet
+		p.watched = true // the empty p.cached is up to date, since there are no containers yet
 		r.watch(p)
 		wake.Notify(r.changes)
 	}
@@ -212,8 +212,8 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 
 var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running. It deletes the pod record
-// first, while it holds the directory's lock. A supervisor that is just starting then finds no record and exits.
+// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running. It locks the directory and
+// deletes supervisor.PodFile first. A supervisor that is just starting then cannot read that file, and exits.
 func (r *Runtime) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -245,7 +245,7 @@ func (r *Runtime) adopt(dir string) error {
 		return fmt.Errorf("record of pod %s epoch %d does not belong here", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
-	// The previous agent may have started the supervisor only a moment ago. Wait for the supervisor's record to appear.
+	// The previous agent may have started the supervisor only a moment ago. Wait until the supervisor has written the file with its PID.
 	for end := time.Now().Add(2 * time.Second); ; {
 		p.sup, err = supervisor.ReadSupervisorRecord(dir)
 		if err == nil || time.Now().After(end) || !locked(dir) {
@@ -422,7 +422,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 			return err
 		}
 	}
-	for { // the kernel may release the lock shortly after the supervisor has exited
+	for { // retry, because the directory may stay locked for a moment after the supervisor has exited
 		err := r.removePodDir(p.dir)
 		if err == nil {
 			break

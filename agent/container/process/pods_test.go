@@ -728,7 +728,7 @@ func TestLimitsAreEnforced(t *testing.T) {
 	limited := func(l container.Limits) func(*container.ContainerConfig) {
 		return func(c *container.ContainerConfig) { c.Limits = l }
 	}
-	for range 2 { // these OOM kills must not be attributed to later instances
+	for range 2 { // later instances of this container must not inherit these OOM kills
 		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 			Name: "memory", Argv: []string{"/bin/sh", "-c", "exec head -c 200m /dev/zero | tail"}, WorkingDir: "/", UID: -1, GID: -1,
 			Env: []string{"PATH=/usr/bin:/bin"}, Limits: container.Limits{MemoryBytes: 32 << 20},

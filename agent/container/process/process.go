@@ -1,8 +1,8 @@
-// Package process implements container.Runtime with Linux namespaces and cgroups. It runs both images and host commands.
+// Package process implements container.Runtime with Linux namespaces and cgroups. It runs both images and host programs.
 //
 // Each pod has a supervisor process (see agent/supervisor) that outlives the agent. This package prepares the pod's directory and
 // cgroups, starts the supervisor, sends it requests, and cleans up after it exits. After an agent restart, [New] adopts the
-// existing pods from their records on disk. These records also show how containers exited while no agent was running.
+// existing pods by reading their state files. These files also show how containers exited while no agent was running.
 //
 // Start with pod.go for the lifecycle of a sandbox, container.go for starting and stopping containers, and state.go for List.
 package process
@@ -56,14 +56,14 @@ type Config struct {
 	Version string
 	// Network connects pods to the pod network. If it is nil, pods with OwnNetwork are refused.
 	Network Network
-	// Images is the image store. If it is nil, containers with an image are refused. Start the store's garbage collection only
-	// after New has acquired the images of existing pods.
+	// Images is the image store. If it is nil, containers can run only host programs. Start the store's garbage collection only
+	// after New has returned, because New protects the images of existing pods from removal.
 	Images ImageStore
 	// UserNamespaces requires all images to run in a user namespace (see PodConfig.UserNamespace). It applies only with full isolation.
 	UserNamespaces bool
 	// Cgroups creates the pods' cgroups. If it is nil, containers run in the agent's cgroup without limits.
 	Cgroups *cgroup.Manager
-	// Fence provides access to the fence page, the shared memory that stores lease deadlines. If it is nil, fenced pods are refused.
+	// Fence reads the lease deadlines of fenced pods. If it is nil, fenced pods are refused.
 	Fence Fence
 	// TimerSlack is how long the kernel may delay the timers of container processes. If it is zero, containers inherit the agent's value.
 	TimerSlack time.Duration
@@ -78,7 +78,7 @@ type Network interface {
 	Detach(ref container.PodRef) error
 }
 
-// Fence lets the runtime find out whether a supervisor died because its lease expired.
+// Fence lets the runtime find out whether a fenced pod's supervisor was killed because the lease expired.
 type Fence interface {
 	// Expired reports whether a fenced pod has reached its kill deadline. The arguments are the pod's FenceSlot and epoch.
 	Expired(slot int, epoch int64) bool

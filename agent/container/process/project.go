@@ -42,7 +42,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	defer p.writing.Unlock()
 	dir := r.volumeDir(p, volume)
 	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
-		// The tmpfs is mounted only in the pod's mount namespace, so access it through the supervisor.
+		// A memory volume is mounted only in the pod's mount namespace, so access it through the supervisor's /proc/PID/root.
 		if !p.sup.Alive() {
 			return notFound()
 		}
@@ -62,7 +62,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	return nil
 }
 
-// project atomically replaces the contents of the directory root with the given files.
+// project atomically replaces the contents of a volume's directory with the given files.
 func project(root *os.Root, files []container.File) error {
 	files = slices.SortedFunc(slices.Values(files), func(a, b container.File) int { return cmp.Compare(a.Path, b.Path) })
 	old, err := root.Readlink(dataLink)
@@ -144,8 +144,8 @@ func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	return err == nil && left == 0
 }
 
-// updateLinks creates a symlink for each top-level name, and removes obsolete symlinks and data directories. It keeps all other
-// entries, because they may be mount points of running containers.
+// updateLinks creates a symlink NAME -> ..data/NAME for each top-level file or directory of a volume. It removes obsolete
+// symlinks and old versions of the files. It keeps everything else, because running containers may have mount points there.
 func updateLinks(root *os.Root, data string, files []container.File) error {
 	wanted := map[string]bool{data: true, dataLink: true}
 	for i := range files {

@@ -86,7 +86,7 @@ func TestProjectReplacesAllFiles(t *testing.T) {
 				t.Fatalf("got %v, want %v", got, want)
 			}
 			hidden, err := filepath.Glob(filepath.Join(dir, "..*"))
-			if err != nil || len(hidden) != 2 { // ..data and its target
+			if err != nil || len(hidden) != 2 { // the symlink ..data and the directory that it points to
 				t.Fatalf("hidden entries: %v, %v", hidden, err)
 			}
 		}
@@ -120,7 +120,7 @@ func TestAReaderSeesTheOldFilesOrTheNewOnes(t *testing.T) {
 		}
 	})
 	for range 2000 {
-		// A reader that resolves ..data once sees a consistent set of files.
+		// A reader that follows the symlink ..data only once sees a consistent set of files.
 		now, err := os.Readlink(filepath.Join(dir, "..data"))
 		if err != nil {
 			t.Fatalf("the files were missing during an update: %v", err)

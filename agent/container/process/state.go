@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List uses the records
-// on disk and marks the result incomplete.
+// List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List reads that pod's
+// state from disk and marks the result incomplete.
 func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	all := r.allPods()
 	out := make([]container.Pod, len(all))
@@ -61,7 +61,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 }
 
 // describe returns the pod's state, and reports whether that state is up to date. If the supervisor is dead or does not respond,
-// the state comes from the records on disk.
+// the state is read from disk.
 func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	out := container.Pod{
 		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
@@ -139,7 +139,8 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	return p.cached, nil
 }
 
-// changed handles a watch event. Older supervisors send no state, so their events only invalidate the cache.
+// changed caches the state that the supervisor sends after each change. Older supervisors send an empty state, which only
+// invalidates the cache.
 func (p *pod) changed(st supervisor.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,8 +179,8 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange takes a value of the supervisor's change counter (State.Changes). The cache counts as stale until it includes that
-// change. Older supervisors have no counter and report 0, which simply invalidates the cache.
+// expectChange marks the cache as stale until it includes the given change. The argument is a value of the supervisor's counter
+// State.Changes. Older supervisors have no counter and report 0, which simply invalidates the cache.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -22,8 +22,8 @@ import (
 const (
 	// procSnapshotTTL is how long a scan of /proc is reused, so that measuring all containers needs only one scan.
 	procSnapshotTTL = 500 * time.Millisecond
-	// maxPSSBytes is a limit on a process's resident size. Above this limit, memoryOf does not read the proportional set size
-	// (PSS). That would be slow, because the kernel must visit every page of the process.
+	// maxPSSBytes is the largest resident size for which memoryOf reads a process's proportional set size (PSS). Reading it is
+	// slow for larger processes, because the kernel must visit every memory page.
 	maxPSSBytes = 1 << 30
 )
 
@@ -151,8 +151,8 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	return u, nil
 }
 
-// runningInstance returns the record of an instance, or ErrNotRunning or ErrNotFound. It uses the cached state if the supervisor
-// is suspended.
+// runningInstance returns the state of a running container instance. It fails with ErrNotRunning or ErrNotFound. If the
+// supervisor is suspended, it uses the cached state.
 func (p *pod) runningInstance(ctx context.Context, name, instance string) (supervisor.ContainerRecord, error) {
 	p.mu.Lock()
 	dead, recs := p.dead, p.cached

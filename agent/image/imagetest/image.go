@@ -27,11 +27,12 @@ import (
 // Config has an image's defaults for its containers: Entrypoint, Cmd, Env, User and so on.
 type Config = v1.Config
 
-// File is an entry of a layer.
+// File is a file, directory or link in an image layer.
 type File struct {
-	// Name also selects the file type: "dir/" is a directory, "name -> target" a symbolic link, and "name => target" a hard link.
-	// Any other name is a regular file.
-	Name, Content string
+	// Name is the file's path. Its form selects the file type: "dir/" is a directory, "name -> target" a symbolic link, and "name =>
+	// target" a hard link. Any other name is a regular file.
+	Name    string
+	Content string
 	// Mode defaults to 0644 for a regular file, and to 0755 otherwise.
 	Mode     int64
 	UID, GID int

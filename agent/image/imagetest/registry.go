@@ -19,7 +19,7 @@ import (
 type Registry struct {
 	// Host is "127.0.0.1:PORT".
 	Host string
-	// Backend serves the registry's content directly, bypassing authentication, the hook and the request log.
+	// Backend serves the registry's content directly. It needs no password, ignores SetHook, and is not counted by Requests.
 	Backend http.Handler
 
 	mu             sync.Mutex
@@ -44,7 +44,7 @@ func NewRegistry(t testing.TB) *Registry {
 	return r
 }
 
-// Push stores an image or an index under a name such as "team/app:1", and returns the full reference.
+// Push stores an image or a multi-platform index under a name such as "team/app:1", and returns the full reference.
 func (r *Registry) Push(t testing.TB, repoTag string, img remote.Taggable) string {
 	t.Helper()
 	server := httptest.NewServer(r.Backend)
@@ -68,7 +68,7 @@ func DockerConfig(host, user, password string) []byte {
 	return fmt.Appendf(nil, `{"auths":{%q:{"username":%q,"password":%q}}}`, host, user, password)
 }
 
-// SetHook replaces the hook; nil removes it.
+// SetHook sets the function that intercepts requests to the registry. Pass nil to remove it.
 func (r *Registry) SetHook(hook Hook) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -27,8 +27,10 @@ const maxSecrets = 32
 
 // Config has a node's registry settings. All are optional.
 type Config struct {
-	// HostsDir is a directory like containerd's certs.d, and AuthFile is Docker's config.json. Both are read again for each pull.
-	HostsDir, AuthFile string
+	// HostsDir is a directory like containerd's certs.d. It is read again for each pull.
+	HostsDir string
+	// AuthFile is the path of a Docker config.json. It is read again for each pull.
+	AuthFile string
 	// Insecure lists the servers that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just HOST to
 	// allow all ports.
 	Insecure []string
@@ -106,9 +108,11 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls the callback with each server and each matching credential, until a call succeeds. The callback also receives the tag
-// or digest to request. Mirrors are tried before the registry. On each server, Try first uses the pod's secrets, then the node's
-// credentials, and then anonymous access.
+// Try calls pull with one server and credential after another, until a call succeeds. It also passes the tag or digest to
+// request. Mirrors are tried before the registry.
+//
+// On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries the
+// next credential only after an HTTP error below 500. After other errors, it skips to the next server.
 //
 // Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
 func (c *Client) Try(
@@ -125,7 +129,8 @@ func (c *Client) Try(
 	a.pod, a.invalidSecret = parseSecrets(secrets)
 	pullers := slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !e.canPull })
 	version := cmp.Or(ref.Digest, ref.Tag)
-	// Only a server with the capability "resolve" is trusted to translate a tag into a digest. Get the digest from such a server first.
+	// hosts.toml may trust only some servers to translate a tag into a digest (capability "resolve"). Get the digest from such a
+	// server first.
 	if ref.Digest == "" && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.canPull != e.canResolve }) {
 		resolvers := slices.DeleteFunc(endpoints, func(e endpoint) bool { return !e.canResolve })
 		err := a.tryEndpoints(ctx, resolvers, func(s *Session) (err error) {

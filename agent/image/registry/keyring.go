@@ -24,14 +24,14 @@ type credential struct {
 	auth    authn.AuthConfig
 }
 
-// id identifies the credential at a registry without revealing it.
+// id returns a hash that identifies the credential for the given registry host, without revealing the password.
 func (c credential) id(host string) string {
 	fields := []string{host, c.pattern, c.auth.Username, c.auth.Password, c.auth.IdentityToken, c.auth.RegistryToken}
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", fields)))
 }
 
-// SecretIDs returns the IDs of the credentials in the given secrets. A pull of ref that uses one of these credentials has the
-// same ID in Session.SecretID.
+// SecretIDs returns an ID for each credential in the given pull secrets. Session.SecretID has the same value when ref is pulled
+// with that credential.
 func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 	ring, _ := parseSecrets(secrets) // invalid secrets are reported later, by Client.Try
 	var ids []string
@@ -114,7 +114,7 @@ var (
 	authKeys = strings.Fields("auth username password identitytoken registrytoken email serveraddress")
 )
 
-// readAuthFile reads the node's Docker config.json. It rejects unknown JSON fields, which are allowed only in pull secrets.
+// readAuthFile reads the node's Docker config.json. Unlike parseSecrets, it rejects unknown JSON fields.
 func readAuthFile(file string) (ring keyring, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil {

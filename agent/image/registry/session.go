@@ -30,10 +30,11 @@ const MaxManifestBytes = 4 << 20
 const acceptedTypes = string(types.OCIImageIndex + ", " + types.OCIManifestSchema1 + ", " +
 	types.DockerManifestList + ", " + types.DockerManifestSchema2 + ", */*")
 
-// Session reads one repository from one server with one credential. It is safe for concurrent use, and remains usable after
-// Client.Try has returned.
+// Session reads one image repository from one registry server with one credential. It is safe for concurrent use, and remains
+// usable after Client.Try has returned.
 type Session struct {
-	// SecretID is a hash of the pod's credential. It is empty for anonymous access and for the node's credentials.
+	// SecretID is a hash of the credential if it comes from a pod's pull secret. It is empty for anonymous access and for the
+	// node's credentials.
 	SecretID string
 
 	client    *Client
@@ -48,7 +49,7 @@ type Session struct {
 	authorization string
 }
 
-// Equal reports whether two sessions send the same requests.
+// Equal reports whether two sessions use the same server, repository and credential.
 func (s *Session) Equal(other *Session) bool {
 	return s.endpoint.url == other.endpoint.url && s.ref.Repository() == other.ref.Repository() && s.auth == other.auth
 }
@@ -73,12 +74,12 @@ func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
 	return digest.String(), err
 }
 
-// Manifest opens the manifest or index with the given tag or digest.
+// Manifest opens the image manifest or multi-platform index with the given tag or digest.
 func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, error) {
 	return s.open(ctx, "manifests", version)
 }
 
-// Blob opens a layer or a configuration.
+// Blob opens the image layer or image configuration with the given digest.
 func (s *Session) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	return s.open(ctx, "blobs", digest)
 }

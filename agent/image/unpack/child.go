@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// childName is the only command-line argument of the child process that unpacks layers.
+	// childName is argv[0] of the child process that unpacks layers. The child gets no other arguments.
 	childName = "muster-image-unpack"
 	// maxAccountsBytes limits the size of an image's /etc/passwd and /etc/group. The agent reads them each time it starts a container.
 	maxAccountsBytes = 1 << 20
@@ -64,8 +64,8 @@ func serve() (resp response, err error) {
 	return resp, err
 }
 
-// createDirs creates a layer's directories. The layer's root gets the owner and mode of the layer below, because overlayfs takes
-// these attributes from the top layer.
+// createDirs creates a layer's directories. The layer's root directory gets the owner and mode that it has in the layer below.
+// Without this, each new layer would reset them, because overlayfs shows the attributes of the top layer.
 func createDirs(layer *Layer, lower []string) error {
 	root := unix.Stat_t{Mode: 0o755}
 	if len(lower) > 0 {
@@ -87,7 +87,7 @@ func enterImage(req request) error {
 	}
 	layers := req.Lower
 	if l := req.Layer; l != nil {
-		// Without "volatile", each unmount flushes the whole file system.
+		// Without overlayfs's "volatile" option, each unmount flushes the whole underlying file system.
 		options += ",volatile,upperdir=" + l.Name + ",workdir=" + l.Work
 		layers = append([]string{l.Name}, layers...)
 	}

@@ -19,8 +19,9 @@ const (
 	opaqueWhiteout = ".wh..wh..opq"
 	// blockBytes is the block size that is assumed when estimating disk usage.
 	blockBytes = 4096
-	// maxEntries and maxPathBytes limit the number of files in a layer and the total length of their paths, which are kept in memory.
-	maxEntries   = 2_000_000
+	// maxEntries limits the number of files in a layer.
+	maxEntries = 2_000_000
+	// maxPathBytes limits the total length of a layer's file paths, which are kept in memory.
 	maxPathBytes = 256 << 20
 	// maxLinks limits the number of symbolic links that are followed in one path. The kernel has the same limit.
 	maxLinks = 40
@@ -32,8 +33,8 @@ type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added records the tar entry type of each path that this layer wrote, including the parent directories. A whiteout (an entry
-	// that deletes a file of a lower layer) must not delete these paths.
+	// added maps each path that this layer wrote, and each of its parent directories, to the tar entry type. Whiteouts must not
+	// delete these paths, because they apply only to lower layers.
 	added     map[string]byte
 	pathBytes int
 	// dirTimes stores the modification times of directories. They are applied last, because creating a file changes the time of

@@ -15,8 +15,8 @@ const (
 	maxReserveInodes = 50_000
 )
 
-// CheckSpace checks whether the given number of bytes can be written to dir. It fails with syscall.ENOSPC if less than a reserve
-// would remain free. The reserve is 10% of the disk's bytes and inodes, capped at maxReserveBytes and maxReserveInodes.
+// CheckSpace returns syscall.ENOSPC if writing the given number of bytes in dir would leave too little free space. 10% of the
+// disk's bytes and inodes must stay free, but never more than maxReserveBytes and maxReserveInodes.
 func CheckSpace(dir string, bytes int64) error {
 	space, err := datadir.SpaceOf(dir)
 	if err != nil {

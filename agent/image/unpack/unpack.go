@@ -29,11 +29,13 @@ func (b Blob) Reader() *io.SectionReader { return io.NewSectionReader(b.File, b.
 
 // Layer describes a layer to unpack.
 type Layer struct {
-	// Name is the directory for the unpacked layer, and Work is the work directory for overlayfs. Apply creates both, and the
-	// caller is responsible for deleting them.
-	Name, Work string
-	// Blob is a tar archive, plain or compressed. DiffID is the digest that the plain archive must have.
-	Blob   Blob
+	// Name is the directory for the unpacked layer. Apply creates it, and the caller is responsible for deleting it.
+	Name string
+	// Work is the work directory for overlayfs. Apply creates it, and the caller is responsible for deleting it.
+	Work string
+	// Blob is a tar archive, plain or compressed.
+	Blob Blob
+	// DiffID is the digest that the uncompressed archive must have.
 	DiffID string
 }
 

@@ -152,7 +152,7 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		err = network.InNamespace(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
-		// Set the alias last, because it marks the link as fully configured.
+		// Set the interface alias last. kernel.reuse treats a link without it as unfinished.
 		err = k.socket.do(newRequest("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), nameAttr, stringAttr(unix.IFLA_IFALIAS, a.String())))
 	}
 	if err != nil {
@@ -191,7 +191,7 @@ func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	return routeViaNode(ip.Masked())
 }
 
-// writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with the poller.
+// writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with Go's network poller.
 func writeSysctl(path, value string) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err == nil {
@@ -236,7 +236,7 @@ func (k *kernel) clean(n names) error {
 		}
 	}
 	if failed != nil {
-		return failed // keep the bridge: the next attempt needs its alias to find the remaining objects
+		return failed // keep the bridge: its interface alias holds the agent ID, which a retry needs
 	}
 	for _, l := range s.links {
 		_, pod := parseAlias(l.alias)

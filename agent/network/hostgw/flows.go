@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// staleFlows matches UDP conntrack entries whose DNAT target is out of date. NAT rules apply only to the first packet of a flow,
-// so a client that keeps sending from the same port would never reach the new pod.
+// staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only to the
+// first packet of a flow. Unless its entry is deleted, a client that keeps its source port never reaches the new pod.
 type staleFlows struct {
 	own    netip.Prefix
 	ports  []portMapping

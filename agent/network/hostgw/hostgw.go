@@ -36,8 +36,10 @@ import (
 )
 
 const (
-	// Run checks once per checkInterval whether anything has changed. Even without changes, it reconciles once per resyncInterval.
-	checkInterval, resyncInterval = 3 * time.Second, 30 * time.Second
+	// checkInterval is how often Run checks whether anything has changed.
+	checkInterval = 3 * time.Second
+	// resyncInterval is how often Run reconciles even if nothing has changed.
+	resyncInterval = 30 * time.Second
 	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a whole burst of changes.
 	minPause = 200 * time.Millisecond
 	// maxRounds limits the rounds in one call of reconcile. Each round plans and applies steps. Several rounds may be needed,
@@ -56,10 +58,10 @@ var ErrPortTaken = errors.New("host port is taken")
 type Config struct {
 	// ID is a stable identifier of the agent, such as its instance ID. The names of all kernel objects are derived from it.
 	ID string
-	// Node is an identifier of the node that is unique across clusters. If the ID field changes, Node is used to find and remove
-	// the old kernel objects.
+	// Node identifies the node, and is unique across clusters. If the agent returns with another ID, it uses Node to find and
+	// remove the bridge, routes and rules of its old ID.
 	Node string
-	// Path is the file in which the cluster's layout and the host ports persist across agent restarts.
+	// Path is the file in which the nodes' pod CIDRs and the pods' host ports persist across agent restarts.
 	Path string
 	// Address is the node's initial IPv4 address. See SetAddress.
 	Address netip.Addr
@@ -91,13 +93,13 @@ type Network struct {
 	mu       sync.Mutex // guards the fields of this block
 	self     netip.Addr // the node's own address
 	state    state
-	unsaved  bool // the state is newer than the file
+	unsaved  bool // state has changes that are not on disk yet
 	problems string
 
 	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel            *kernel
 	links             map[string]alias     // pods' links by name; nil before the first reconcile
-	unclaimed         map[string]time.Time // maps a link's name to the time when it became unclaimed; see trackUnclaimed
+	unclaimed         map[string]time.Time // by link name: when the link's pod was first seen without its address
 	ports             []portMapping        // host ports at the last reconcile
 	stale             bool                 // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
@@ -222,7 +224,7 @@ func (n *Network) save() error {
 	return n.storeLocked(n.state)
 }
 
-// Set replaces the cluster's layout with the latest one from the coordinator.
+// Set updates the pod CIDRs and the list of nodes with the latest values from the coordinator.
 func (n *Network) Set(c Cluster) error {
 	if err := c.check(); err != nil {
 		return err
@@ -301,7 +303,7 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	podIPs := n.addresses.Pods() // needs the lock: an outdated list would drop the ports of a new pod
+	podIPs := n.addresses.Pods() // read under n.mu: an outdated list would drop the ports of a new pod
 	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
 	delete(next, uid)
 	for other, theirs := range next {
@@ -317,7 +319,7 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	return n.storeLocked(state{Cluster: n.state.Cluster, Ports: next})
 }
 
-// desired returns the current desired state.
+// desired returns the network configuration that the kernel should have now.
 func (n *Network) desired() *desired {
 	podIPs := n.addresses.Pods()
 	n.mu.Lock()
@@ -380,7 +382,7 @@ func (n *Network) logResult(err error, lastErr string) string {
 	text := ""
 	if err != nil {
 		text = err.Error()
-		n.changes.mark(false) // retry at the next check
+		n.changes.mark(false) // make Run retry within checkInterval
 	}
 	switch {
 	case text == lastErr:
@@ -437,7 +439,7 @@ func (n *Network) reconcileLocked() error {
 	return failed
 }
 
-// flowsDeleted records the result of deleting stale flows. It returns err only if a retry could help.
+// flowsDeleted records the result of deleting stale conntrack entries. It returns err only if a retry could help.
 func (n *Network) flowsDeleted(err error) error {
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) {
 		if !n.warnedNoConntrack {
@@ -450,8 +452,8 @@ func (n *Network) flowsDeleted(err error) error {
 	return err
 }
 
-// trackUnclaimed rebuilds the index of the pods' links. It also records how long each link has been unclaimed. A link is
-// unclaimed if its address is no longer allocated to its pod.
+// trackUnclaimed rebuilds n.links and n.unclaimed from the links in s. A link is unclaimed if its address is no longer allocated
+// to its pod. For each such link, it also stores in s how long this has been so.
 func (n *Network) trackUnclaimed(s *observed) {
 	podIPs := n.addresses.Pods()
 	now := n.now()
@@ -520,7 +522,7 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	own := n.state.Cluster.Own
 	n.mu.Unlock()
 	for other, ip := range n.addresses.Pods() {
-		if ip == a.ip && other != ref.UID { // the caller's pod may have finished, so its address may have been reused
+		if ip == a.ip && other != ref.UID { // this pod may have finished, and another pod may have got its address
 			return fmt.Errorf("attach pod %s: address %s now belongs to pod %s", ref.UID, a.ip, other)
 		}
 	}
@@ -545,7 +547,7 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 		}
 	}
 	name := n.names.link(podName(ref.UID, ref.Epoch))
-	for other, was := range n.links { // remove the link of the address's previous owner
+	for other, was := range n.links { // if an earlier pod had this address, remove that pod's link
 		if was.ip == a.ip && other != name {
 			if err := n.kernel.remove(other); err != nil {
 				return fmt.Errorf("attach pod %s: %w", ref.UID, err)

@@ -177,8 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a concurrent pod start. Its Pods method runs a callback once, at the first call that finds the
-// network unlocked.
+// racingAddresses simulates a second pod that starts concurrently. Its Pods method calls the function in the other field once,
+// the first time that Network.mu is not locked.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network
@@ -208,7 +208,7 @@ func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
 	if err := n.Publish("a", []Port{{"tcp", 80, 1}}); err != nil {
 		t.Error(err)
 	}
-	n.desired() // starts pod b, unless Publish already did
+	n.desired() // makes racingAddresses start pod b, if that did not happen during Publish
 	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want those of both", ports)
 	}

@@ -192,7 +192,7 @@ type host struct {
 	net       *Network
 	allocator *network.Allocator
 	log       *bytes.Buffer
-	dir, id   string // the agent's data directory and ID; id defaults to name
+	dir, id   string // the agent's data directory and ID; the default ID is the host's name
 	stop      func()
 
 	mu       sync.Mutex
@@ -269,7 +269,7 @@ func (h *host) start() {
 	h.t.Cleanup(h.stop)
 }
 
-// cluster returns the layout that the coordinator would send to host i.
+// cluster returns the pod CIDRs and nodes that the coordinator would send to host i.
 func cluster(hosts []*host, i int) Cluster {
 	c := Cluster{All: netip.MustParsePrefix("10.77.0.0/16")}
 	for j, h := range hosts {
@@ -563,7 +563,7 @@ func testPortsReachPods(t *testing.T, hosts []*host, outsider *namespace) {
 		t.Error("the node answers on the pod's port")
 	}
 	h.allocator.Release("a")
-	eventually(t, 20*time.Second, func() error { // the periodic check takes up to 3 s
+	eventually(t, 20*time.Second, func() error { // Run notices the released address within checkInterval
 		if _, err := outsider.queryTCP(at); err == nil {
 			return errors.New("port 80 is still forwarded to a removed pod")
 		}
@@ -596,7 +596,8 @@ func (s sender) answered() error {
 }
 
 // flowsDeleted returns nil once the rules are up to date and the stale conntrack entries are deleted. Tests must not send packets
-// before then. A reply that is in flight during the deletion would create a new entry, which would then apply to later packets.
+// before then. A reply that arrives just after the deletion would create a new conntrack entry, which would misdirect later
+// packets.
 func (h *host) flowsDeleted() error {
 	if err := h.settled(); err != nil {
 		return err
@@ -638,7 +639,7 @@ func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, 20*time.Second, client.answered)
-	h.allocator.Release("first") // the pod keeps running, so it would still reply to a stale flow
+	h.allocator.Release("first") // the pod keeps running, so it replies if a stale conntrack entry still leads to it
 	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, first))
 	if err := h.net.Publish("second", []Port{{"udp", 53, 53}}); err != nil {
@@ -660,13 +661,13 @@ func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	client := newSender(t, outsider, h.address+":53")
 	eventually(t, 20*time.Second, client.answered)
 	h.stop()
-	h.allocator.Release("a") // the pod keeps running, so it would still reply to a stale flow
+	h.allocator.Release("a") // the pod keeps running, so it replies if a stale conntrack entry still leads to it
 	table := &tableClient{ns: h.ns}
 	defer table.close()
 	if err := table.set(h.net.names.table, h.desired().rules()); err != nil {
 		t.Fatal(err)
 	}
-	must(t, client.answered) // the stale flow still works
+	must(t, client.answered) // the rule is gone, but the old conntrack entry still leads to the pod
 	h.start()
 	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, p))
@@ -689,7 +690,7 @@ func TestAttachIsIdempotentAcrossAgentRestart(t *testing.T) {
 	h.attach(a)
 	h.stop()
 	must(t, reaches(a.namespace, b.ip+":8080", a.ip)) // the network works without an agent
-	h.start()                                         // no Set call, so the state comes from the file
+	h.start()                                         // Set is not called, so the routes come from the saved file
 	if ip, err := h.allocator.Allocate("a"); err != nil || ip != a.ip {
 		t.Errorf("address %s, %v after the restart; want %s", ip, err, a.ip)
 	}
@@ -782,7 +783,7 @@ func (h *host) settled() error {
 	return nil
 }
 
-// listing returns the host's links, addresses, routes and table as text.
+// listing returns the host's links, addresses, routes and nftables table as text.
 func (h *host) listing() string {
 	h.t.Helper()
 	k, err := openKernel(h.path())
@@ -801,8 +802,8 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	h := hosts[0]
-	// Create objects of other programs: a bridge, a route into the cluster CIDR, a route with our protocol but another metric,
-	// and a table.
+	// Create objects that belong to other programs: a bridge, an nftables table and two routes into the cluster CIDR. The second
+	// route has muster's protocol number, but not this agent's metric.
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "br0"
 	if err := h.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil {
@@ -988,13 +989,13 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 	if err := errors.Join(h.net.Set(c), h.net.reconcile()); err != nil {
 		t.Fatal(err)
 	}
-	for range 20 { // more than the burst of the kernel's ICMP rate limit
+	for range 20 { // enough connections to exceed the kernel's rate limit for ICMP errors
 		if _, err := client.queryTCP(server.ip + ":8080"); !errors.Is(err, unix.ECONNREFUSED) {
 			t.Fatalf("got %v, want a refused connection", err)
 		}
 	}
 
-	// Simulate an unrelated network that overlaps the cluster CIDR. The deleted node's pod plays a host in that network.
+	// Simulate an unrelated network that overlaps the cluster CIDR. The server pod now acts as a machine in that network.
 	h.route("10.0.0.0/8", hosts[1].net.self.String())
 	must(t, reaches(h.namespace, server.ip+":8080", h.net.self.String()))
 	must(t, reaches(server.namespace, client.ip+":8080", server.ip))
@@ -1032,7 +1033,7 @@ func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
 		t.Helper()
 		for name, client := range clients {
 			must(t, func() error {
-				for range 20 { // more than the burst of the kernel's ICMP rate limit
+				for range 20 { // enough connections to exceed the kernel's rate limit for ICMP errors
 					if _, err := client.queryTCP(address); !errors.Is(err, want) {
 						return fmt.Errorf("%s to %s: got %w, want %w", name, address, err, want)
 					}

@@ -43,15 +43,20 @@ type Node struct {
 type Port struct {
 	// Protocol is tcp or udp.
 	Protocol string `json:"protocol"`
-	// Host and Pod are the port numbers, from 1 to 65535.
+	// Host is the port number on the node, from 1 to 65535.
 	Host uint16 `json:"host"`
-	Pod  uint16 `json:"pod"`
+	// Pod is the port number in the pod, from 1 to 65535.
+	Pod uint16 `json:"pod"`
 }
 
 // names identifies one agent's kernel objects, so that several agents can share a network namespace.
 type names struct {
-	// These are the bridge's name, the name prefix of pod links, and the nftables table's name.
-	bridge, pods, table string
+	// bridge is the name of the bridge interface.
+	bridge string
+	// pods is the prefix of the names of the pods' links.
+	pods string
+	// table is the name of the nftables table.
+	table string
 	// metric is the metric of the agent's routes.
 	metric int
 	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise change it when bridge ports are
@@ -119,7 +124,7 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is how long the link has been unclaimed, which means that its pod no longer owns its address.
+	// unclaimed is the time since the link's pod lost its IP address. It is 0 while the pod has the address.
 	unclaimed time.Duration
 }
 
@@ -132,7 +137,7 @@ type route struct {
 	net  netip.Prefix
 	via  netip.Addr // the gateway, or the zero Addr if the network is directly connected
 	link string
-	// ours is true if the route has this agent's protocol and metric.
+	// ours is true if this agent added the route, as shown by its protocol number and metric.
 	ours bool
 }
 
@@ -149,8 +154,10 @@ type portMapping struct {
 // rules is the desired content of the nftables table.
 type rules struct {
 	bridge string
-	// These are the node's pod CIDR and the cluster CIDR.
-	own, all netip.Prefix
+	// own is this node's pod CIDR.
+	own netip.Prefix
+	// all is the cluster CIDR.
+	all netip.Prefix
 	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span
 	// ports is sorted by comparePorts.
@@ -200,11 +207,11 @@ type observed struct {
 	forwarding bool
 	links      []link
 	addresses  []address
-	// routes lists the IPv4 routes of the main table.
+	// routes lists the IPv4 routes of the main routing table.
 	routes []route
-	// table is nil if the agent's table is missing or has the wrong chains.
+	// table is the agent's nftables table. It is nil if the table is missing or has the wrong chains.
 	table *table
-	// stale is true if the table has changed and the outdated conntrack entries still have to be deleted.
+	// stale is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
 	stale bool
 }
 
@@ -262,7 +269,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		return nil, nil
 	}
 	if steps := planOldAgents(w, s); len(steps) > 0 {
-		return steps, nil // the next round plans the rest
+		return steps, nil // reconcile applies these steps, then calls plan again for the rest
 	}
 	if at, ok := s.overlap(own, w.bridge); ok {
 		if id, ok := strings.CutPrefix(at.link, "muster-"); ok {
@@ -373,7 +380,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 		}
 		through, ok := s.routeTo(n.Address, w.bridge)
 		switch {
-		case !ok: // no route to the node while the interface is down
+		case !ok: // skip a node without a route; our interface may be down
 		case through.via.IsValid():
 			behind = append(behind, fmt.Sprintf("node %s (%s) is behind %s", n.Name, n.Address, through.via))
 		default:
@@ -425,7 +432,7 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a network of this machine that overlaps the given network. It ignores the named link.
+// overlap returns a network of this machine that overlaps net. The link whose name is in the except parameter is ignored.
 func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
 		if a.link != except && a.net.Overlaps(net) {

@@ -60,9 +60,10 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		want func(*desired)
 		see  func(*observed)
 		from func(*desired) *observed
-		// steps lists the expected steps, with the placeholders BRIDGE and POD for link names. problems lists a substring of each
-		// expected message.
-		steps, problems []string
+		// steps lists the expected steps, with the placeholders BRIDGE and POD for link names.
+		steps []string
+		// problems lists a substring of each expected problem message.
+		problems []string
 	}{
 		"up to date": {},
 		"a fresh machine": {from: bare, steps: []string{

@@ -14,27 +14,27 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// attachedSet contains the addresses of the pods on the bridge. The node refuses connections to the rest of its pod CIDR, so a client
-// that still uses a deleted pod's address fails immediately instead of waiting for a timeout.
+// attachedSet names the nftables set with the addresses of the pods on the bridge. The node refuses connections to the rest of
+// its pod CIDR. A client that still uses a deleted pod's address therefore fails immediately instead of timing out.
 const attachedSet = "attached"
 
 // ICMP numbers from RFC 792.
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
 var (
-	// The first rule refuses TCP packets with a TCP reset. The second refuses any packet with an ICMP error. TCP has a separate
-	// rule because the kernel limits the rate of ICMP errors.
-	reset  = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
+	// reset refuses TCP packets with a TCP reset. Unlike ICMP errors, resets are not rate-limited by the kernel.
+	reset = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
+	// reject refuses any packet with an ICMP error.
 	reject = []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable}}
-	// toUnicast excludes broadcasts and the machine's own addresses.
+	// toUnicast matches packets for a unicast address that is not one of the machine's own.
 	toUnicast = []expr.Any{
 		&expr.Fib{Register: nft.Register, FlagDADDR: true, ResultADDRTYPE: true},
 		&expr.Cmp{Register: nft.Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_UNICAST)},
 	}
 )
 
-// toUnattached matches packets for unused addresses in the node's pod CIDR, but only on this agent's bridge. The table may
-// outlive this agent, and must not block the pods on another agent's bridge.
+// toUnattached matches packets for unused addresses in the node's pod CIDR, but only on this agent's bridge. The nftables rule
+// may outlive this agent, and a later agent may use the same pod CIDR on another bridge.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
 	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
@@ -100,7 +100,7 @@ func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) er
 		if attached {
 			change = c.SetAddElements
 		}
-		// Exempt.Flush requires a transaction that changes something, but the element may already exist. Update a chain as well,
+		// Exempt.Flush requires a transaction that changes something, but ip may already be in the set. Update a chain as well,
 		// because the kernel always counts that as a change.
 		c.AddChain(&nftables.Chain{Table: set.Table, Name: "forward"})
 		return errors.Join(change(set, addressElements(ip)), r.transactions.Flush(c))

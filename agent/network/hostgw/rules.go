@@ -25,7 +25,8 @@ type tableClient struct {
 	transactions nft.Exempt
 }
 
-// with calls the function f with a cached connection. If f fails, the connection is closed, because unread replies may still be queued.
+// with calls f with a netlink connection that is reused between calls. If f fails, the connection is closed, because unread
+// replies may still be queued.
 func (r *tableClient) with(f func(*nft.Conn) error) (err error) {
 	if r.conn == nil {
 		if r.conn, err = nft.Dial(r.ns); err != nil {
@@ -136,7 +137,7 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	c.AddTable(t) // add the table first, because deleting a missing table would fail
 	c.DelTable(t)
 	c.AddTable(t)
-	// Set the IDs explicitly, because the library's ID counter is not safe for concurrent use.
+	// Give each set an explicit ID, because the nftables library's ID counter is not safe for concurrent use.
 	within := &nftables.Set{Table: t, ID: 1, Name: insideSet, KeyType: nftables.TypeIPAddr, Interval: true}
 	ports := &nftables.Set{
 		Table: t, ID: 2, Name: portsMap, IsMap: true, Concatenation: true,
@@ -259,7 +260,7 @@ func spansOf(elements []nftables.SetElement) (out []span) {
 // remove deletes the table, if there is one.
 func (r *tableClient) remove(name string) error {
 	return r.with(func(c *nft.Conn) error {
-		c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: name})) // deleting a missing table would fail
+		c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: name})) // add it first: deleting a missing table fails
 		return c.Flush()
 	})
 }

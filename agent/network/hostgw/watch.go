@@ -46,8 +46,8 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch receives netlink events until ctx is done. Events about pod links and nftables are frequent, because every pod start and
-// firewall change causes them. These events wait for the next periodic check.
+// watch receives netlink events until ctx is done. Most events wake Run immediately. Events about pod links and nftables are too
+// frequent for that, so Run handles them within checkInterval.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -102,7 +102,7 @@ func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*sysc
 }
 
 func (n *Network) listen(s *nl.NetlinkSocket, urgent func(*syscall.NetlinkMessage) bool) error {
-	n.changes.mark(true) // changes before the subscription were missed
+	n.changes.mark(true) // reconcile now, in case something changed before this socket was opened
 	for {
 		messages, _, err := s.Receive()
 		switch {

@@ -11,14 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file works around two limitations of google/nftables v0.3.0 with "ct original". See findings/nftables-ct-direction.sh.
+// google/nftables v0.3.0 has trouble both writing and reading rules with the nftables expression "ct original". This file has the
+// workarounds. See findings/nftables-ct-direction.sh.
 
 // OriginalDestination loads the destination address that a connection had before NAT. Rules that use it must be written with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}
 
-// Writer returns a connection that can only write transactions. It encodes OriginalDestination with the key NFT_CT_DST_IP, as the
-// nft tool does. google/nftables cannot combine that key with a conntrack direction, so Writer patches the outgoing messages
-// through the library's test hook.
+// Writer returns a write-only connection for rules that use OriginalDestination. That expression needs the key NFT_CT_DST_IP,
+// which google/nftables cannot combine with the direction "original". The connection therefore patches the key into each outgoing
+// rule, using the library's TestDial hook.
 func (c *Conn) Writer() *nftables.Conn {
 	key := func(k uint32) []byte {
 		attr, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_CT_KEY, Data: binaryutil.BigEndian.PutUint32(k)}})

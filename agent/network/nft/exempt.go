@@ -5,12 +5,12 @@ import "sync"
 // Exempt counts nftables transactions that the Service proxy may ignore, because they do not affect its table. The zero value is
 // ready to use. Exempt is safe for concurrent use.
 type Exempt struct {
-	mu    sync.Mutex // keeps count consistent with the kernel's generation
+	mu    sync.Mutex // held during Flush, so that count and the kernel's transaction counter change together
 	count uint32
 }
 
-// Flush commits the transaction of c and counts it. The transaction must change something. Otherwise the kernel does not increase
-// its generation number, and the extra count would hide a transaction of another program.
+// Flush commits the transaction of c and counts it. The transaction must change something, or the kernel does not count it.
+// Generation would then subtract too much, and so hide a change by another program.
 func (e *Exempt) Flush(c *Conn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -79,12 +79,12 @@ var (
 	}
 )
 
-// Mask computes Register = (Register & and) ^ xor.
+// Mask returns an expression that applies two bit masks to Register: the first with AND, then the second with XOR.
 func Mask(and, xor []byte) expr.Any {
 	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
 }
 
-// Address loads the packet's Source or Destination.
+// Address loads one of the packet's IP addresses into a register. The offset selects which one, and must be Source or Destination.
 func Address(offset, register uint32) expr.Any {
 	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4}
 }
@@ -102,7 +102,8 @@ func DNAT(mapName string) []expr.Any {
 	}
 }
 
-// InNet matches packets whose Source or Destination address is in the network p. If op is CmpOpNeq, it matches addresses outside p.
+// InNet matches packets with an address in the network p. The offset selects which address is tested, and must be Source or
+// Destination. If op is CmpOpNeq, InNet matches addresses outside p instead.
 func InNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		Address(offset, Register),

@@ -214,7 +214,7 @@ type agent struct {
 	cfg     Config
 	cidr    netip.Prefix
 	proxy   *Proxy
-	model   *Proxy // receives the same updates, and computes the expected checksum
+	model   *Proxy // a second Proxy that is not running; it gets the same updates, to compute the expected checksum
 	stop    func()
 	problem atomic.Value
 	podNet  *hostgw.Network

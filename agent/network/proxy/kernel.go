@@ -29,7 +29,7 @@ const (
 	loopbackIndex = 1
 )
 
-// owner identifies a cluster's table and route.
+// owner is a hash that identifies a cluster. It appears in the name of the cluster's nftables table, and is the metric of its route.
 type owner int
 
 func ownerOf(cluster string) owner { return owner(crc32.ChecksumIEEE([]byte(cluster)) >> 1) }
@@ -38,8 +38,8 @@ func (o owner) table() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
 }
 
-// socket returns the address of an abstract Unix socket. One of the cluster's agents binds this address, so that other clusters
-// can see that the table is still in use.
+// socket returns the address of an abstract Unix socket. One of the cluster's agents binds it, so that other clusters on this
+// machine can see that this cluster is still running.
 func (o owner) socket() *net.UnixAddr {
 	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
 }
@@ -49,7 +49,7 @@ func (o owner) alive() bool {
 	return err == nil && c.Close() == nil
 }
 
-// kernel reads and writes a cluster's table and route. Close it after an error.
+// kernel reads and writes a cluster's nftables table and its route to the service CIDR. Close it after an error.
 type kernel struct {
 	owner owner
 	table *nftables.Table
@@ -57,7 +57,8 @@ type kernel struct {
 	conn  *nft.Conn
 	tx    *nftables.Conn // collects the next transaction
 	ip    *netlink.Handle
-	// generation is the expected result of Config.Exempt.Generation. Any other result means that another process has changed the rules.
+	// generation is the expected value of the nftables transaction counter, as read by Config.Exempt.Generation. Any other value
+	// means that another process has changed nftables.
 	generation uint32
 }
 
@@ -88,7 +89,8 @@ func (k *kernel) close() {
 	}
 }
 
-// comment returns a rule comment with a checksum of the rule. It lets an agent detect rules from another version or service CIDR.
+// comment returns an nftables comment with a checksum of r. It lets an agent detect rules that were written by another muster
+// version or for another service CIDR.
 func comment(r rule) []byte {
 	text, _ := json.Marshal(r) // cannot fail, because expressions are plain data
 	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)))
@@ -127,7 +129,7 @@ func (k *kernel) subtract(d delta, sets ...string) error {
 	return nil
 }
 
-// chainOfVerdict returns the target chain of an encoded jump verdict. The name follows the verdict code and an attribute header.
+// chainOfVerdict returns the name of the chain that an encoded nftables jump leads to. The name starts at byte 12.
 func chainOfVerdict(data []byte) string {
 	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
 }
@@ -235,7 +237,7 @@ func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	if k.ip.RouteReplace(r) == nil {
 		return nil
 	}
-	r.Src = nil // retry without the source address, which may belong to a NAT gateway
+	r.Src = nil // retry without a source address: behind NAT, the node's address is not a local one
 	return k.ip.RouteReplace(r)
 }
 

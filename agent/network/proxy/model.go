@@ -12,17 +12,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// A node port is open on every address of the node. Its frontend therefore has no real address, and uses one of these
-// placeholders instead.
+// A node port is open on every address of the node. For node ports, frontend.addr is therefore one of these placeholders.
 var (
-	// anyClient is the placeholder address of a node port's default frontend.
+	// anyClient stands for connections to a node port from any client.
 	anyClient = netip.IPv4Unspecified()
-	// externalClient is the placeholder address of a node port's optional second frontend. That frontend serves external clients,
-	// and forwards only to endpoints on this node.
+	// externalClient stands for connections to a node port from outside the cluster. It is used only if those connections must go
+	// to endpoints on this node.
 	externalClient = anyClient.Next()
 )
 
-// frontend is a destination that clients dial.
+// frontend is a destination that a Service's clients dial: a cluster IP with a port, or a node port.
 type frontend struct {
 	addr     netip.Addr
 	protocol byte
@@ -33,8 +32,8 @@ type frontend struct {
 type backend struct {
 	endpoints []netip.AddrPort
 	affinity  time.Duration
-	// unreachable means that an endpoint was removed because its node is unreachable. Stale TCP flows are deleted only in this
-	// case, because scanning conntrack is expensive.
+	// unreachable is true if the Service has lost an endpoint because that endpoint's node is unreachable. Only then does the
+	// proxy delete stale TCP conntrack entries, because finding them is expensive.
 	unreachable bool
 }
 
@@ -71,10 +70,10 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 	return out
 }
 
-// element is an entry of an nftables set or map, in the kernel's encoding. In a verdict map, value is the name of the target chain.
+// element is an entry of an nftables set or map, in the kernel's encoding. In timeoutsMap, value is the name of the chain to jump to.
 type element struct{ set, key, value string }
 
-// delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.
+// delta is a change to the nftables sets and maps. An element with +1 is added, one with -1 is deleted, and one with 0 is unchanged.
 type delta map[element]int
 
 // count updates d with the set elements that forward frontend f to backend b. Pass n = 1 to add the elements, or n = -1 to delete them.

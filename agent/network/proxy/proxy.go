@@ -1,12 +1,12 @@
 // Package proxy forwards the cluster IPs and node ports of Services to their endpoints with nftables, like kube-proxy.
 //
 // The rules are fixed (rules.go), and Services are elements of hash maps (model.go). The cost of a connection or an update
-// therefore does not depend on the number of Services. The table outlives the agent. A restarted agent leaves it unchanged until
-// it has received all Services, and then writes only the difference.
+// therefore does not depend on the number of Services. The nftables table outlives the agent. A restarted agent leaves it
+// unchanged until it has received all Services, and then writes only the difference.
 //
-// A cluster has one table per machine, so the agents of "muster dev" share it. The table stores a checksum of its elements, which
-// every transaction replaces. The first agent applies an update, and the others see from the checksum that it is done. No agent
-// depends on another being alive.
+// A cluster has one table per machine, so the agents of "muster dev" share it. The table stores a checksum of its elements, and
+// every transaction updates that checksum. The fastest agent applies an update. The others see the new checksum and skip the
+// update. No agent depends on another being alive.
 package proxy
 
 import (
@@ -31,18 +31,20 @@ import (
 const (
 	// auditInterval is how often the proxy checks for and repairs changes by other programs.
 	auditInterval = 2 * time.Second
-	// retryAfter is the pause after a failure. If agents share the table, it also gives this agent time to receive the updates
-	// that the others have already applied.
+	// retryAfter is the pause after a failed write to nftables. Agents on one machine share a table, so the write can fail
+	// because another agent is ahead. The pause lets this agent catch up.
 	retryAfter = 100 * time.Millisecond
-	// maxFailures is the number of consecutive failed audits after which the proxy replaces the whole table. If the replacement
+	// maxFailures is how many times in a row Proxy.audit may fail before it replaces the whole nftables table. If the replacement
 	// also fails, the error is reported.
 	maxFailures = 3
 )
 
 // Config describes the node.
 type Config struct {
-	// Cluster identifies the cluster. Node is the node's name.
-	Cluster, Node string
+	// Cluster identifies the cluster.
+	Cluster string
+	// Node is the node's name.
+	Node string
 	// Address returns the node's address.
 	Address func() netip.Addr
 	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
@@ -52,13 +54,13 @@ type Config struct {
 	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
-	// Report receives the reason when the rules can't be written, and spec.ServiceProxyReady when writing works again.
+	// Report is called with an error message when the nftables rules can't be written, and with spec.ServiceProxyReady after recovery.
 	Report func(status string)
 }
 
 func (c *Config) loopback() bool { return c.Address().IsLoopback() }
 
-// Proxy maintains a node's rules. It needs root with CAP_NET_ADMIN.
+// Proxy maintains a node's nftables rules for Services. It needs root with CAP_NET_ADMIN.
 type Proxy struct {
 	cfg  Config
 	log  *slog.Logger
@@ -69,18 +71,18 @@ type Proxy struct {
 
 	// Only Run uses the remaining fields.
 	kernel    *kernel
-	presence  *net.UnixConn // shows other clusters that the table is in use; nil if another agent has the socket
+	presence  *net.UnixConn // shows other clusters that this one is running; nil if another agent has bound the socket
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
 	sum       checksum
-	dirty     bool              // an update has not been written to the table yet
-	unswept   map[frontend]bool // changed frontends that may have stale flows or affinity records
+	dirty     bool              // an update has not been written to nftables yet
+	unswept   map[frontend]bool // changed frontends that may have stale conntrack or session affinity entries
 	failures  int
 	status    string
 }
 
-// New returns a proxy. The proxy does not change the kernel until Run is called and the first full update has arrived.
+// New returns a proxy. The proxy does not change the kernel until Run is called and Update has delivered the complete list of Services.
 func New(cfg Config, log *slog.Logger) *Proxy {
 	return &Proxy{
 		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady,
@@ -88,7 +90,8 @@ func New(cfg Config, log *slog.Logger) *Proxy {
 	}
 }
 
-// Update queues a change and is safe for concurrent use. The first update must be full. A full update without a CIDR removes the rules.
+// Update queues a change to the Services. It is safe for concurrent use. In the first call, u.Full must be true. An update with
+// Full but without a CIDR removes all of the proxy's rules.
 func (p *Proxy) Update(u spec.ServiceUpdate) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,7 +118,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 				continue
 			}
 			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
-				due = time.After(retryAfter) // wait, because another agent may have written a newer update
+				due = time.After(retryAfter) // wait: another agent on this machine may have written a newer update
 				continue
 			}
 		case <-due:
@@ -167,7 +170,7 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	return d, sweep
 }
 
-// applyPending writes the queued updates as one small transaction. It reports whether the table is up to date.
+// applyPending writes the queued updates as one small transaction. It reports whether the nftables table is now up to date.
 func (p *Proxy) applyPending() bool {
 	p.mu.Lock()
 	u := p.pending
@@ -181,7 +184,8 @@ func (p *Proxy) applyPending() bool {
 	if p.idle() {
 		return !p.dirty
 	}
-	// The commit is likely to fail if the table is shared or outdated. A failed commit takes milliseconds, so compare the checksum first.
+	// The commit is likely to fail if other agents share the table, or if an earlier update is still unwritten. A failed commit
+	// takes milliseconds, so in these cases check first that the table has the expected checksum.
 	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
 		return p.hasChecksum(p.sum)
 	}
@@ -193,8 +197,8 @@ func (p *Proxy) hasChecksum(sum checksum) bool {
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
 }
 
-// audit makes the table and the route match the desired state. It reads the table only if an update is still unwritten or another
-// process may have changed the table.
+// audit makes the nftables table and the route to the service CIDR match the desired state. It reads the whole table only if an
+// update is still unwritten or another process has changed nftables.
 func (p *Proxy) audit() (err error) {
 	if p.idle() && !p.dirty {
 		return nil
@@ -221,15 +225,15 @@ func (p *Proxy) audit() (err error) {
 	if err == nil && !p.idle() {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
-	// Delete stale flows a second time. The first deletion, in applyPending, misses a flow if the kernel was processing its first
-	// packet during the update.
+	// Delete stale conntrack entries, even if applyPending has already done so. It misses a connection whose first packet was
+	// passing through the kernel during the update.
 	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}
 	return err
 }
 
-// repair compares the whole table with the wanted state and writes the difference.
+// repair compares the whole nftables table with the desired state and writes the difference.
 func (p *Proxy) repair() error {
 	k, chains := p.kernel, chainsOf(p.cidr, p.cfg.loopback())
 	intact, err := k.hasRules(chains)
@@ -237,7 +241,7 @@ func (p *Proxy) repair() error {
 		return fmt.Errorf("read nftables: %w", err)
 	}
 	if intact && !p.dirty && p.cfg.loopback() && !p.hasChecksum(p.sum) {
-		return nil // another agent has newer Services
+		return nil // another agent on this machine has written a newer update
 	}
 	d := delta{p.sum.element(): 1}
 	for f, b := range p.frontends {
@@ -260,7 +264,7 @@ func (p *Proxy) repair() error {
 	return nil
 }
 
-// finish records the result of an audit and returns the time until the next one.
+// finish records the result of Proxy.audit and returns the time until audit should run again.
 func (p *Proxy) finish(err error) time.Duration {
 	status := spec.ServiceProxyReady
 	if err == nil {

@@ -18,7 +18,7 @@ import (
 
 const nodePort1, nodePort2 = "192.0.2.1:30080", "192.0.2.2:30080"
 
-// withAndWithoutBridgeFilter runs a test in both modes of br_netfilter.
+// withAndWithoutBridgeFilter runs a test twice: with br_netfilter off, and with it on.
 func withAndWithoutBridgeFilter(t *testing.T, test func(*testing.T, *cluster)) {
 	t.Parallel()
 	for _, on := range []string{"0", "1"} {
@@ -136,7 +136,7 @@ func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
 	for range 25 {
 		now := time.Now()
 		if a := c.a.ask("tcp", web); time.Since(last) > 1900*time.Millisecond {
-			break // the machine stalled
+			break // the test stalled for so long that the affinity may have expired
 		} else if a.server != c.c.ip {
 			t.Fatalf("an active client moved: %v", a)
 		}
@@ -247,7 +247,8 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 	check(t, p.audit())
 	attach := func() error { return podNet.Attach(t.Context(), pod, c.a.path(), c.a.ip) }
 
-	// Only a check of the whole table can find this damage.
+	// Empty the endpoints map in a transaction that the proxy ignores. The proxy will repair it only if something else makes it
+	// check its whole table.
 	p.kernel.conn.FlushSet(p.kernel.sets[endpointsMap])
 	check(t, p.cfg.Exempt.Flush(p.kernel.conn))
 	check(t, errors.Join(podNet.Detach(pod), attach(), p.audit()))
@@ -255,8 +256,8 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 		t.Fatal("restarting a pod caused a check of the whole table")
 	}
 
-	// Damage the table as another program would, and attach the same pod again. That Attach changes no set element, and must not
-	// hide the damage from the proxy.
+	// Damage the table as another program would. Then repeat Attach, which has nothing left to change. The proxy ignores the
+	// transaction of Attach, but must still notice the damage.
 	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
 	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
 	c.n1.mustReach(web, c.c)
@@ -294,7 +295,7 @@ func TestAgentsAndClustersShareLoopback(t *testing.T) {
 	other := newAgent(m, newClusterID(), "10.96.0.0/16", nil)
 	other.set(service(clusterIP, x))
 
-	second.set(service("127.128.0.1", y)) // the first agent has lost its session
+	second.set(service("127.128.0.1", y)) // the first agent misses this update, as if it were disconnected
 	for end := time.Now().Add(auditInterval * 5 / 4); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		if a := m.ask("tcp", "127.128.0.1:80"); a.server != y.ip {
 			t.Fatalf("an outdated agent undid a change: %v", a)
@@ -352,7 +353,8 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// Each rule draws a random index below its bound. With n endpoints, a rule can select the last one only if bound >= n.
+		// Each rule draws a random index below its bound, so only rules with bound >= n can select the last of n endpoints.
+		// Compute the probability that all these rules draw an unused index.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

@@ -15,18 +15,19 @@ import (
 const (
 	endpointsMap = "endpoints"  // maps a frontend and an index to an endpoint
 	nodePortsSet = "node_ports" // the frontends that are node ports
-	largeSet     = "large"      // the frontends with more than fewEndpoints
+	largeSet     = "large"      // the frontends with more than fewEndpoints endpoints
 	timeoutsMap  = "timeouts"   // maps a frontend with session affinity to its rememberChain
-	clientsMap   = "clients"    // maps a dialed destination and a client to an endpoint; filled by the kernel
+	clientsMap   = "clients"    // for session affinity: the endpoint of each client and destination; filled by the kernel
 	checksumSet  = "checksum"   // the checksum of all sets above except clientsMap
 
-	// rememberChain is the name format of the chains that fill clientsMap. There is one for each timeout, in seconds.
+	// rememberChain is the format for the names of the chains that record session affinity in clientsMap. There is one chain per
+	// affinity timeout, and %d is that timeout in seconds.
 	rememberChain = "remember_%d"
 	// maxClients is the maximum number of entries in clientsMap. When the map is full, new clients get no session affinity.
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
-	// A frontend with at most fewEndpoints endpoints takes a shorter path through the rules. See balance.
+	// fewEndpoints is the most endpoints that a small Service has. Connections to a small Service pass through fewer rules; see balance.
 	fewEndpoints = 8
 
 	reg = nft.Register
@@ -54,7 +55,7 @@ func setsOf(t *nftables.Table) map[string]*nftables.Set {
 		},
 		{Name: checksumSet, KeyType: concat(number, number)},
 	} {
-		s.Table, s.ID = t, uint32(i+1) // the library's own counter is not safe for concurrent use
+		s.Table, s.ID = t, uint32(i+1) // the nftables library's own ID counter is not safe for concurrent use
 		sets[s.Name] = s
 	}
 	return sets
@@ -71,14 +72,14 @@ type chain struct {
 
 var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
-	// These rules load a frontend's key: the packet's destination address, protocol and port. The second rule loads the values
-	// from before DNAT.
-	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
+	// dialed loads the packet's destination address, protocol and port into registers, as the key for a lookup.
+	dialed = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
+	// originallyDialed is like dialed, but loads the address and port from before DNAT.
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort takes a rule that loads a frontend's key, and returns a modified copy. The copy replaces the address in the key with
-// the given placeholder address.
+// nodePort returns a copy of the given rule, which must be dialed or originallyDialed. The copy loads the placeholder instead of
+// the packet's destination address, because node ports are stored under a placeholder address.
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
@@ -123,10 +124,10 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 // balance returns chains that send a connection to the client's previous endpoint or to a random endpoint. The chains reject the
 // connection if there is no endpoint.
 //
-// A rule cannot read the upper bound of a random number from a map, so it cannot use a Service's number of endpoints. One chain
-// per Service would solve that, but would be slow, because the kernel validates all chains on every change. Instead, each rule
-// draws a random index and looks it up. If no endpoint has that index, the next rule tries a smaller upper bound (rejection
-// sampling).
+// In nftables, the upper bound of a random number must be a constant, but Services have different numbers of endpoints. One chain
+// per Service would be slow, because the kernel validates all chains on every change. Instead, all Services share a list of
+// rules. Each rule draws a random index and looks it up. If the Service has no endpoint with that index, the next rule tries a
+// smaller upper bound.
 func balance(name string, frontend rule) []chain {
 	large := chain{name: name + "_large"}
 	rules := []rule{
@@ -154,7 +155,7 @@ func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
 	}
-	return append(out, 1) // repeat the last bound, because a lookup can miss an element that is being replaced
+	return append(out, 1) // try index 0 twice, because a lookup can miss an endpoint that is being replaced
 }
 
 // remember returns the session affinity rules. They record which endpoint a client was sent to, or restart the timeout of that record.

@@ -10,17 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// staleFilter finds UDP flows, unanswered TCP handshakes and affinity records that point to a removed endpoint. Handshakes matter
-// because the kernel tracks them for two minutes. During that time, a new connection from the same source port would go to the
-// removed endpoint.
+// staleFilter finds the conntrack entries that lead to a removed endpoint. It considers UDP flows and unanswered TCP handshakes.
+// The kernel remembers such a handshake for two minutes. During that time, a new connection from the same source port would also
+// go to the removed endpoint.
 type staleFilter struct {
 	*Proxy
 	// local has the machine's addresses.
 	local map[netip.Addr]bool
 }
 
-// resolve returns the backend that the rules choose when a client connects to f. It returns false if f is neither in the service
-// CIDR nor a node port.
+// resolve returns the endpoints among which the rules choose when a client connects to f. It returns false if f is neither in the
+// service CIDR nor a node port.
 func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
 	if s.cidr.Contains(f.addr) {
 		return s.frontends[f], true
