@@ -28,7 +28,7 @@ func (r *run) listen() (err error) {
 	return nil
 }
 
-// chooseAddresses determines the addresses at which other machines reach the open ports.
+// chooseAddresses determines the addresses at which other machines reach the API and HTTPS ports.
 func (r *run) chooseAddresses() (err error) {
 	rpc, https := r.apiListener.Addr().(*net.TCPAddr), r.httpListener.Addr().(*net.TCPAddr)
 	r.host = cmp.Or(r.cfg.Advertise, rpc.IP.String())
@@ -44,8 +44,8 @@ func (r *run) chooseAddresses() (err error) {
 	return nil
 }
 
-// pinPorts saves the actual listening ports in r.cfg. A restart within this process then reuses these ports, even if port 0 was
-// configured.
+// pinPorts saves the actual listening ports in r.cfg. If Run restarts the components, they then get the same ports, even if port
+// 0 was configured.
 func (r *run) pinPorts() {
 	r.cfg.Listen = withPort(r.cfg.Listen, r.addresses.Listen)
 	r.cfg.HTTPListen = withPort(r.cfg.HTTPListen, r.addresses.HTTP)
@@ -71,11 +71,14 @@ var errAddressChanged = errors.New("the address of this machine has changed")
 // addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
 const addressCheckInterval = 2 * time.Second
 
-// watchAddress returns errAddressChanged when the machine has a new address in place of the advertised address.
+// watchAddress blocks until the machine's address has changed from the advertised one, and returns errAddressChanged. It returns
+// nil when ctx is canceled.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
-		find = localaddr.Routed // during a network outage, localaddr.Own might return the address of a container bridge
+		// Use only the default route's address. During a network outage, localaddr.Own might return the address of a container
+		// bridge.
+		find = localaddr.Routed
 	}
 	for wake.Sleep(ctx, addressCheckInterval) {
 		if present, _ := localaddr.Find(advertised); present && advertised != loopback {

@@ -32,7 +32,8 @@ import (
 
 func (r *run) buildLeases() (err error) {
 	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
-	if r.claim != nil { // only an external etcd must be claimed; an embedded etcd is protected by a directory lock
+	// With an external etcd, another coordinator may take over, so renewals must check that this one is still active.
+	if r.claim != nil {
 		cfg.Certain = r.claim.Valid
 	}
 	r.leases, err = lease.New(cfg, r.store, r.cache, r.log)
@@ -108,7 +109,7 @@ func (r *run) buildLeader() error {
 	return nil
 }
 
-// buildSessions builds the service that agents connect to.
+// buildSessions builds the gRPC service that agents connect to.
 func (r *run) buildSessions() error {
 	r.sessions = dispatch.New(dispatch.Config{
 		Owner: r.id, ClusterID: r.authority.ClusterID(), Generation: r.generation, Version: version.Version,
@@ -122,7 +123,7 @@ func (r *run) buildSessions() error {
 	return nil
 }
 
-// buildAPI builds the services for users, and the gRPC server for both users and agents.
+// buildAPI builds the gRPC services for users, and the server to which both users and agents connect.
 func (r *run) buildAPI() error {
 	r.api = api.New(api.Config{
 		Version: version.Version, ClusterID: r.authority.ClusterID(), LeaseTTL: r.cfg.LeaseTTL, ServiceCIDR: r.serviceCIDR,

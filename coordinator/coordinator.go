@@ -45,16 +45,21 @@ type Heap interface {
 type Config struct {
 	// DataDir contains the embedded etcd, the encryption key for Secrets and the admin's client config. It is required.
 	DataDir string
-	// These are the listen addresses for gRPC, for HTTPS (metrics and health checks) and for gossip.
-	Listen, HTTPListen, GossipListen string
+	// Listen is the address on which the gRPC API listens, for both users and agents.
+	Listen string
+	// HTTPListen is the address on which the HTTPS server for metrics and health checks listens.
+	HTTPListen string
+	// GossipListen is the TCP and UDP address for gossip.
+	GossipListen string
 	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
 	// address of the default route is used. Without such a route, the machine's only address is used.
 	Advertise string
 	// Name is the coordinator's gossip name. It defaults to "coordinator-" followed by the hostname.
 	Name string
-	// LeaseTTL is the duration of node leases, from 3 s to 10 min. AgentGrace is how long pods stay on a node whose agent is
-	// down, at most one hour.
-	LeaseTTL, AgentGrace time.Duration
+	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
+	LeaseTTL time.Duration
+	// AgentGrace is how long pods stay on a node whose agent is down, from 0 to one hour.
+	AgentGrace time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. It defaults to podnet.Default.
 	PodCIDR netip.Prefix
 	// ServiceCIDR is the range of cluster IPs. It defaults to the result of servicenet.Choose.

@@ -48,7 +48,7 @@ func rotateCertificate(ctx context.Context, a *trust.Authority, name, host strin
 	return nil
 }
 
-// writeClientFiles writes the admin's client.yaml and addresses.json to the data directory.
+// writeClientFiles writes two files to the data directory: client.yaml with the admin's credentials, and addresses.json.
 func (r *run) writeClientFiles() error {
 	admin, err := r.authority.IssueUser("admin", identity.RoleAdmin)
 	if err != nil {

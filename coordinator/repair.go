@@ -49,7 +49,7 @@ func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	}
 }
 
-// saveKey writes a newly generated encryption key to disk, if checkKey allows it.
+// saveKey writes the encryption key for Secrets to disk if it is newly generated. It fails if the store already contains Secrets.
 func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	if !key.New() {
 		return nil

@@ -37,11 +37,11 @@ import (
 )
 
 const (
-	// extendTimeout limits how long a graceful shutdown waits for agents to receive their extended leases.
+	// extendTimeout limits how long a graceful shutdown tries to extend the node leases. See run.awaitShutdown.
 	extendTimeout = 3 * time.Second
 	// releaseTimeout limits how long a graceful shutdown tries to release the active coordinator's lock in an external etcd.
 	releaseTimeout = time.Second
-	// reconnectTime is the time after which most agents of a large fleet have reconnected.
+	// reconnectTime is how long most agents of a large cluster need to reconnect after the coordinator has started.
 	reconnectTime = time.Minute
 )
 
@@ -57,24 +57,27 @@ type run struct {
 	id    string // unique for each start of the coordinator; used in leases and elections
 	start time.Time
 
-	// group runs the components with the context r.work. Call r.stop to cancel that context. A shutdown request cancels only
-	// r.starting, which is the context for start-up. Canceling r.work also cancels r.starting.
-	group          *errgroup.Group
-	work, starting context.Context
-	stop           context.CancelFunc
-	cleanups       []func()
+	// group runs the goroutines of the components.
+	group *errgroup.Group
+	// work is the context of the components. It outlives a shutdown request, so that leases can still be extended.
+	work context.Context
+	// starting is the context of the start-up steps. It is canceled by a shutdown request, or together with r.work.
+	starting context.Context
+	// stop cancels r.work.
+	stop     context.CancelFunc
+	cleanups []func()
 
 	secretKey *trust.SecretKey
 	codec     wire.Codec
 	db        *etcd.Store
-	claim     *serving.Claim // nil with the embedded etcd
-	store     store.Store    // wraps db so that each write is conditional on the claim, if there is one
+	claim     *serving.Claim // the exclusive right to use an external etcd; nil with the embedded etcd
+	store     store.Store    // same data as db; with an external etcd, writes fail once another coordinator is active
 	cache     *store.Cache
 	fleet     *fleet.SharedIndex
 
 	apiListener, httpListener net.Listener
 	host                      string     // the advertised host
-	detectedIP                netip.Addr // set only if the host was detected automatically
+	detectedIP                netip.Addr // the advertised IP if it was detected; zero if it was configured
 	addresses                 datadir.Addresses
 	authority                 *trust.Authority
 	certificate               identity.Holder
@@ -151,7 +154,7 @@ func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
 	return r
 }
 
-// now reads the coordinator's monotonic clock. The result is always positive, because the components use 0 to mean "never".
+// now returns the time on the coordinator's monotonic clock. The result is always positive, because the components use 0 to mean "never".
 func (r *run) now() time.Duration { return time.Since(r.start) + time.Second }
 
 // spawn runs each function in a goroutine. The first error stops all components.
@@ -176,8 +179,8 @@ func (r *run) stopAndWait() error {
 	return r.group.Wait()
 }
 
-// startWorkers starts the background components and waits until they have built their indexes. Without this wait, the indexing
-// would compete for CPU time with thousands of reconnecting agents. The leader would then consider those agents late.
+// startWorkers starts the background components and waits until they have indexed the stored objects. Otherwise, indexing would
+// compete for CPU time with thousands of reconnecting agents, and their lease renewals would be late.
 func (r *run) startWorkers() error {
 	if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })

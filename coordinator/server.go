@@ -36,7 +36,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(lease/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // one log rate limit per server, so a flooded server cannot suppress the other's log
+		unary, streams := trust.Access(log) // each server has its own rate limit for logging denied calls
 		server := grpc.NewServer(append(options,
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
@@ -53,9 +53,9 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 		grpc.MaxRecvMsgSize(4<<20), grpc.MaxHeaderListSize(64<<10),
 		// Each watch and each port-forward connection uses one stream.
 		grpc.MaxConcurrentStreams(1000),
-		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each received message, and that ping costs
-		// more than a lease renewal. The static windows are large enough for any agent response, and they limit the amount of
-		// unread data.
+		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each received message, which more than
+		// doubles the cost of a lease renewal. The static windows are large enough for any agent response, and they limit the
+		// amount of unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
@@ -64,7 +64,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
-		// Close connections gracefully before package dispatch closes them by force.
+		// Close connections gracefully before they reach the age at which dispatch.Handshakes closes them by force.
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: 10 * time.Second, MaxConnectionAge: 40 * time.Second}),
 	)
 	return s

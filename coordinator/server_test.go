@@ -28,7 +28,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// pods and agents are stub services whose calls always succeed.
+// pods is a stub PodService whose CreatePod always succeeds.
 type pods struct {
 	musterv1.UnimplementedPodServiceServer
 }
@@ -162,7 +162,7 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The call should take at most 2 s. The timeout is longer because the machine may be busy, but it is still shorter than the lease.
+	// The handshake should wait at most 2 s. The timeout allows for a busy machine, but is still shorter than the lease TTL of 10 s.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
 	conn := dial(t, address, identity.AgentTLS(authority.CA(), nil))

@@ -43,8 +43,8 @@ func (r *run) startSnapshots() error {
 	})
 }
 
-// checkSnapshotSpace checks that there is room in dir for a snapshot of the given size. At least minFreeBytes must remain free on
-// the store's disk, because a full disk would stop the coordinator.
+// checkSnapshotSpace fails if a snapshot of size bytes in dir would leave less than minFreeBytes on the disk of storeDir. If that
+// disk filled up, the coordinator would stop. The space on other disks is not checked.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

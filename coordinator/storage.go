@@ -86,8 +86,8 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
 	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
-	// Another coordinator may have acknowledged lease renewals until this moment. Restart the clock, so that lease expiry is
-	// measured from now.
+	// Another coordinator may have renewed node leases until this moment. Reset the clock behind r.now, so that the time spent
+	// waiting does not count toward lease expiry.
 	r.start = time.Now()
 	return err
 }
@@ -125,7 +125,7 @@ func (r *run) startCache() error {
 	case <-r.starting.Done():
 		return errInterrupted
 	}
-	// Old etcd versions may return a stale list. The cache must include all writes of earlier coordinators.
+	// Old etcd versions may have filled the cache with stale data. Wait until it has all writes of earlier coordinators.
 	if r.claim != nil && r.cache.Wait(r.starting, r.claim.Revision()) != nil {
 		return errInterrupted
 	}
@@ -149,8 +149,8 @@ func (r *run) checkStoredState() error {
 	return nil
 }
 
-// loadRestoreState checks whether the store was restored from a snapshot. After a restore, fenced pods may have to wait for old
-// leases to expire.
+// loadRestoreState checks whether the store was restored from a snapshot. If so, fenced pods may not be able to start until the
+// node leases from before the restore have expired.
 func (r *run) loadRestoreState() (err error) {
 	if r.generation, err = restored.Generation(r.cache.View()); err != nil {
 		return err
@@ -223,9 +223,9 @@ func boottime() time.Duration {
 // directoryIDFile stores the random ID of a data directory.
 const directoryIDFile = "directory.id"
 
-// directoryIdentity combines the directory's ID, the boot ID and the directory's location on disk. A copy of the directory has
-// its own lock, so two coordinators could run on the original and the copy at the same time. The copy must therefore get a
-// different identity.
+// directoryIdentity returns a string that identifies a data directory. It combines the directory's ID, the boot ID and the
+// directory's location on disk. A copy of the directory must get a different identity, because two coordinators can run on the
+// original and the copy at the same time.
 func directoryIdentity(dir, bootFile string) (string, error) {
 	boot, err := os.ReadFile(bootFile)
 	if err != nil {

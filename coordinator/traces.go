@@ -12,10 +12,11 @@ import (
 	"github.com/musterhq/muster/coordinator/leader"
 )
 
-// traces records each finished move as a trace, with a root span "failover" and one child span per phase.
+// traces records an OpenTelemetry trace for each move of a pod to another node. It has a root span "failover" and one child span
+// per phase.
 type traces struct{ tracer trace.Tracer }
 
-// Moved emits the spans of a move with their original timestamps.
+// Moved emits the trace of a pod's move after the move has ended. The spans are backdated to the times of its phases.
 func (t *traces) Moved(m *failover.Move, now time.Duration, outcome string) {
 	spans := m.Spans(now, time.Now())
 	if len(spans) == 0 {

@@ -53,11 +53,10 @@ func memberStates(m *membership.Membership) func() map[string]string {
 // ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses returns the live agents to ask about a node, and prefers agents in other zones. The argument limit is the
-// maximum number of agents.
+// chooseWitnesses selects live agents to check a silent node. limit is their maximum number. It prefers agents outside the node's zone.
 //
-// The choice uses consistent hashing of the node's name and the round number. This spreads the requests over many agents after a
-// large outage. It also keeps the choice stable while other members join or leave.
+// The choice uses consistent hashing of node and round. This spreads the requests over many agents after a large outage. It also
+// keeps the choice stable while other members join or leave.
 func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
 		sameZone bool
@@ -93,9 +92,9 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers removes the members that run on the coordinator's machine, because they share the coordinator's network
-// faults. It removes no members if the node being checked is also on that machine. That node is identified by its guard's
-// address. The slice is modified in place.
+// independentMembers removes the gossip members on the coordinator's machine, because they share the coordinator's network
+// faults. It modifies the slice in place. guard is the guard address of the node to check. If that node is also on the
+// coordinator's machine, no members are removed.
 func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members

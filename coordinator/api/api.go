@@ -32,8 +32,10 @@ import (
 )
 
 const (
-	// defaultPage and maxPage are the default and the largest number of objects in a page of a list.
-	defaultPage, maxPage = 500, 5000
+	// defaultPage is the number of objects per page if a list request sets no page size.
+	defaultPage = 500
+	// maxPage is the largest number of objects per page of a list response.
+	maxPage = 5000
 	// maxSelector limits the length of a label selector, in bytes.
 	maxSelector = 4 << 10
 )
@@ -42,7 +44,7 @@ const (
 type Config struct {
 	Version, ClusterID string
 	LeaseTTL           time.Duration
-	// Addresses has the coordinator's listen addresses by name.
+	// Addresses has the coordinator's advertised addresses, under the keys "listen", "http" and "gossip".
 	Addresses map[string]string
 	// Validation has the validation rules that depend on the coordinator's flags.
 	Validation spec.Options
@@ -74,7 +76,7 @@ type Leader interface {
 	Forget(ctx context.Context, pod spec.ObjectName) error
 	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
-	// Evict starts to move a pod that has no owner. It commits txn atomically with its own writes.
+	// Evict starts to move a pod that no Deployment owns. It adds its writes to txn and commits txn.
 	Evict(ctx context.Context, pod *fleet.Pod, txn store.Txn) error
 	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
@@ -103,10 +105,12 @@ type Deps struct {
 	Endpoints *endpoints.Table
 	Sessions  Sessions
 	Leader    Leader
-	// ResumeRestarts releases the deferred restarts of the Deployment with this UID and reports whether there were any.
+	// ResumeRestarts lets the restart limiter continue with the deferred restarts of the Deployment with this UID. It reports
+	// whether any restarts were deferred.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// RestoreWarning returns the reason why scheduling is paused after a restore, or "" if it is not paused. The field may be nil.
+	// RestoreWarning returns a message while fenced pods must wait because a snapshot was restored, and "" otherwise. The field
+	// may be nil.
 	RestoreWarning func() string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
@@ -153,8 +157,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterClusterServiceServer(s, &clusterService{API: a})
 }
 
-// handlers returns the implementations of a kind's standard methods, such as Get and List. A kind without special behaviour needs
-// no code here.
+// handlers returns the implementations of a kind's standard methods, such as Get and List. Kinds without a case here get the
+// generic implementations.
 func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	switch k {
 	case kind.Pod:
@@ -247,8 +251,8 @@ func notFound(kind string, name spec.ObjectName) error {
 	return fmt.Errorf("%s %s: %w", kind, name, store.ErrNotFound)
 }
 
-// checkRevision returns store.ErrConflict if the record was written after the client read it. The check is skipped if the
-// client's revision is 0.
+// checkRevision returns store.ErrConflict if the client's revision (given) is older than the revision of the stored record. A
+// client revision of 0 skips the check.
 //
 // The client's revision may be higher than the record's. An object can consist of several records, and clients see the highest of
 // their revisions.

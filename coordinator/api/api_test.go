@@ -294,7 +294,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || u.GetPod().GetMeta().GetRevision() != m.GetRevision() {
 		t.Errorf("identical update: %v, %v", u, err)
 	}
-	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // this request also includes the status
+	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // this time with the pod's status
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
 		t.Errorf("update with the object as read: %v, %v", u, err)
 	}
@@ -824,7 +824,7 @@ func TestWatchFromCompactedRevisionFails(t *testing.T) {
 	w.create("a")
 	w.create("b")
 	w.store.Compact(w.cache.View().Revision())
-	cache := store.NewCache(w.store, slog.New(slog.DiscardHandler)) // a new cache has no history
+	cache := store.NewCache(w.store, slog.New(slog.DiscardHandler)) // a new cache cannot replay earlier changes
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() { _ = cache.Run(ctx) }()
@@ -967,7 +967,7 @@ func TestChangingRunningPodToFencedWarns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.bind(made.GetPod(), "n1") // the binding has the class fast
+	w.bind(made.GetPod(), "n1") // bind always uses the failover class "fast"
 	u, err := w.pods.UpdatePod(t.Context(), &musterv1.UpdatePodRequest{Pod: pod("a")})
 	if err != nil || len(u.GetWarnings()) != 1 || !strings.Contains(u.GetWarnings()[0], "muster move a") {
 		t.Errorf("%v, %v", u, err)
@@ -999,7 +999,7 @@ func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 	}
 }
 
-// revoked reports whether there is a revocation for a node.
+// revoked reports whether the node's certificate has been revoked.
 func revoked(w *fixture, node string) bool {
 	w.t.Helper()
 	r, err := trust.Revocation(w.cache.View(), node, time.Now())

@@ -38,8 +38,9 @@ func deploymentWithStatus(v *store.View, object spec.Object) kind.Message {
 	return wire.DeploymentToProto(&d)
 }
 
-// keepUnappliedFields preserves a Deployment's replica count and restart annotation if the manifest omits them. Without this,
-// reapplying a manifest would undo "muster scale" or restart the pods.
+// keepUnappliedFields preserves a Deployment's replica count and restartedAt annotation if an applied manifest omits them.
+// Otherwise, reapplying the manifest would undo "muster scale". Dropping the annotation would change the template and so replace
+// the pods.
 func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.Response) {
 	if stored == nil || !req.AllowMissing {
 		return
@@ -55,8 +56,8 @@ func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.R
 	}
 }
 
-// markDeploymentDeleted only sets the Deployment's deletion time. The leader removes the record later, when the Deployment's pods
-// are gone.
+// markDeploymentDeleted returns the write that sets a Deployment's DeleteTime, and the updated Deployment. The leader removes the
+// Deployment from the store later, when its pods are gone.
 func (a *API) markDeploymentDeleted(old spec.Object) ([]store.Write, spec.Object) {
 	d := *old.(*spec.Deployment)
 	if d.Deleting() {

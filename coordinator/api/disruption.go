@@ -42,7 +42,7 @@ func budgetStatus(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruption
 	return disruption.Count(b, pods)
 }
 
-// budgets returns the resource for PodDisruptionBudgets. Their status is computed from pods on every read.
+// budgets returns the API implementation for PodDisruptionBudgets. Their status is computed from pods on every read.
 func (a *API) budgets() *resource {
 	return &resource{
 		API: a, kind: kind.PodDisruptionBudget,
@@ -59,8 +59,8 @@ func (a *API) budgets() *resource {
 	}
 }
 
-// affectedBudgets returns the budgets whose status may be affected by the change c. If a pod was deleted or updated, its previous
-// labels are unknown. In that case, all budgets in the pod's namespace are returned.
+// affectedBudgets returns the disruption budgets whose status may depend on the change c. If c updates or deletes a pod, it
+// returns all budgets in the namespace, because the pod's previous labels are unknown.
 func affectedBudgets(v *store.View, c store.Change) (names []spec.ObjectName) {
 	in := func(namespace string, which func(*spec.PodDisruptionBudget) bool) {
 		for rec := range v.ByNamespace(store.Budgets, namespace) {

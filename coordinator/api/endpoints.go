@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// endpointsService implements the API for Endpoints. It serves reads from the table of computed endpoints. Endpoints that users
+// endpointsService implements the API for Endpoints. Reads use the computed endpoints in Deps.Endpoints. Endpoints that users
 // write are saved in the store.
 type endpointsService struct{ resource }
 

@@ -29,7 +29,7 @@ import (
 var (
 	// ErrExists means that an object with this name already exists.
 	ErrExists = errors.New("already exists")
-	// ErrDeleting means that the object is being deleted. It can be created again afterwards.
+	// ErrDeleting means that the object is being deleted. It can be created again after the deletion has finished.
 	ErrDeleting = errors.New("is being deleted")
 	// ErrNodeInUse means that a node can't be deleted because it has a session or pods.
 	ErrNodeInUse = errors.New("node is in use")
@@ -41,15 +41,20 @@ var (
 	ErrWatchTooSlow = errors.New("watch too slow")
 	// ErrNodeUnreachable means that there is no session with the pod's node.
 	ErrNodeUnreachable = errors.New("no session with the node")
-	// These errors are reported by agents.
-	ErrNotRunning    = errors.New("not running")
-	ErrCannotStart   = errors.New("cannot start")
+	// ErrNotRunning is an agent's response if the pod or container is not running.
+	ErrNotRunning = errors.New("not running")
+	// ErrCannotStart is an agent's response if it cannot start the command of an exec request.
+	ErrCannotStart = errors.New("cannot start")
+	// ErrCannotConnect is an agent's response if it cannot connect to a pod's port for port forwarding.
 	ErrCannotConnect = errors.New("cannot connect")
-	ErrUnsupported   = errors.New("not supported by the node")
-	// ErrImageNotFound, ErrImageInUse and ErrImageFailed are the errors of a node's image store.
+	// ErrUnsupported means that the node or its agent does not support the request.
+	ErrUnsupported = errors.New("not supported by the node")
+	// ErrImageNotFound is an agent's response if an image does not exist.
 	ErrImageNotFound = errors.New("image not found")
-	ErrImageInUse    = errors.New("image is in use")
-	ErrImageFailed   = errors.New("image operation failed")
+	// ErrImageInUse is an agent's response if it cannot remove an image because a pod uses it.
+	ErrImageInUse = errors.New("image is in use")
+	// ErrImageFailed means that an image operation on a node failed for another reason.
+	ErrImageFailed = errors.New("image operation failed")
 	// ErrTooManySnapshots means that the limit of concurrent snapshots is reached.
 	ErrTooManySnapshots = errors.New("too many snapshots at a time")
 	// ErrNotBuilt means that a request needs a feature that is not implemented.

@@ -15,14 +15,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ErrBudget means that an eviction would violate a disruption budget. It may be allowed later.
+// ErrBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.
 var ErrBudget = errors.New("it would violate the disruption budget")
 
 const (
-	// evictTries is the maximum number of attempts to evict a pod. An attempt is repeated if it conflicts with another eviction
-	// or with a status update.
+	// evictTries is the maximum number of times to try an eviction that conflicts with another eviction or with a status update.
 	evictTries = 8
-	// maxBudgets limits how many budgets may select a pod that is evicted. Each budget adds two conditions to the eviction's transaction.
+	// maxBudgets limits how many disruption budgets may select a pod that is evicted. Each budget adds two conditions to the
+	// eviction's store transaction, whose size is limited.
 	maxBudgets = 50
 )
 
@@ -51,10 +51,10 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict tries once to evict a pod. The second result is true if a concurrent write caused a conflict, and the caller should retry.
+// evict tries once to evict a pod. retry is true if it failed because of a concurrent write.
 //
-// Each eviction updates the state record of its budgets with a compare-and-swap. Concurrent evictions under the same budget
-// therefore conflict. This ensures that each decision takes all earlier evictions into account.
+// Each disruption budget has a stored counter, which an eviction increments with a compare-and-swap. Concurrent evictions under
+// the same budget therefore conflict, and so each one takes all earlier evictions into account.
 func (s *podService) evict(
 	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
 ) (done musterv1.Eviction, retry bool, err error) {
@@ -98,7 +98,7 @@ func (s *podService) evict(
 	return done, false, nil
 }
 
-// currentView returns a view that includes all writes committed before the call.
+// currentView returns a view of the store that includes all writes committed before the call.
 func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	_, revision, err := s.deps.Store.List(ctx, store.BudgetStates)
 	if err != nil {
@@ -123,7 +123,8 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
-	case p.RunsOnce() && p.Started(): // after the eviction, this pod becomes Failed and needs no other node
+	case p.RunsOnce() && p.Started():
+		// The pod must not run again, so it needs no other node. It becomes Failed after the eviction.
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
@@ -137,7 +138,8 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
 	if !counted.Ready {
-		// Budgets are less strict for unready pods. The write must therefore fail if the pod has become ready since this check.
+		// Disruption budgets are less strict for unready pods. The transaction must therefore fail if the pod becomes ready
+		// before the commit.
 		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
 	if disruption.Exempt(counted) {
@@ -172,8 +174,8 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 	return txn, nil
 }
 
-// writeEviction adds the eviction to txn and commits it. A pod with an owner is marked as deleted. A pod without an owner gets a
-// stop request instead.
+// writeEviction adds the eviction to txn and commits it. A pod with an owner is marked as deleted, so that the owner replaces it.
+// A pod without an owner is moved by the leader.
 func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRequest, p *fleet.Pod, txn store.Txn) error {
 	if p.Owner == nil {
 		return s.deps.Leader.Evict(ctx, p, txn)
@@ -183,7 +185,7 @@ func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRe
 	if g := req.GetGrace(); g != nil {
 		pod.DeleteGrace = g.AsDuration()
 	}
-	// Don't delete the pod if it has moved to another node since the decision.
+	// Don't delete the pod if it has moved to another node since p was read.
 	txn.If = append(txn.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})
 	txn.Then = append(txn.Then, store.Write{Key: store.PodKey(p.Key()), Value: pod})
 	rev, err := s.deps.Store.Commit(ctx, txn)

@@ -26,7 +26,7 @@ func numberOf(n int32) *musterv1.IntOrPercent {
 	return &musterv1.IntOrPercent{Kind: &musterv1.IntOrPercent_Value{Value: n}}
 }
 
-// budget creates a budget for the pods with the label app=web.
+// budget creates a PodDisruptionBudget for the pods with the label app=web.
 func (w *fixture) budget(name string, minAvailable, maxUnavailable *musterv1.IntOrPercent) *musterv1.PodDisruptionBudget {
 	w.t.Helper()
 	r, err := w.budgets.CreatePodDisruptionBudget(w.t.Context(),

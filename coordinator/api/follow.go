@@ -20,7 +20,8 @@ import (
 const (
 	// maxFollowed limits the number of probe results in one message from an agent.
 	maxFollowed = 256
-	// rebindWait is how long to wait for an unbound pod to get a new node. This is enough time to schedule the pod if any node fits.
+	// rebindWait is how long WatchProbeResults waits after a pod has left its node, so that it can tell the client the new node.
+	// This is enough time to schedule the pod if any node fits.
 	rebindWait = 3 * time.Second
 )
 
@@ -118,8 +119,8 @@ func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.P
 	}
 }
 
-// probesEnded explains why the probes of the original pod instance have stopped. It returns "" if they are still running. If the
-// pod currently has no node, it returns "" and true.
+// probesEnded compares a pod in v with its earlier state, original, and explains why its probes have stopped. why is "" if they
+// are still running. If the pod has no node now, why is "" and unbound is true.
 func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
 	p, ok := fleet.LookupPod(v, original.Key())
 	if !ok || p.UID != original.UID {

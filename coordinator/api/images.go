@@ -67,7 +67,7 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	archive := make(chan *agentv1.InteractResponse)
-	go func() { // exits at the latest when the handler returns
+	go func() { // exits when ImportImages returns, or earlier
 		if err := relayArchive(ctx, first, stream, archive); err != nil {
 			cancel(err)
 		}
@@ -119,7 +119,7 @@ func checkImageName(name string) error {
 	return nil
 }
 
-// noInput is a channel that never delivers anything. Operations that do not upload an archive pass it to Sessions.Exec, which
+// noInput is a channel that never delivers anything. Image operations other than an import pass it to Sessions.Exec, which
 // requires an input channel.
 var noInput = make(<-chan *agentv1.InteractResponse)
 

@@ -231,7 +231,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings removes the old bindings of a deleted node, but only for pods that belong to a Deployment.
+// deleteOldBindings removes the old bindings on a deleted node, which track pod instances that may not have stopped yet. It does
+// so only for the pods of Deployments.
 //
 // A pod without an owner keeps its old binding until a user releases it. Such a pod may still be running behind a network
 // partition, and its replacement would have the same name.
@@ -258,11 +259,13 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 	return nil
 }
 
-// undeleteTimeout limits the steps after a node's deletion: checking for newly bound pods, and restoring the node if there are any.
+// undeleteTimeout limits the work after a node's deletion is committed. This includes restoring the node if a pod was bound to it
+// at the last moment.
 const undeleteTimeout = 10 * time.Second
 
-// undelete restores a deleted node. This is needed if a pod was bound to the node during the deletion. It changes nothing if the
-// node's agent has already joined again. The caller passes a transaction that makes the node's revoked certificate valid again.
+// undelete restores a deleted node, because a pod was bound to it during the deletion. It adds its writes to t, which must undo
+// the revocation of the node's certificate. It changes nothing if the agent has already joined again. It returns ErrNodeInUse
+// unless the store fails.
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}

@@ -104,7 +104,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
-			// The index may be newer than the view. That is harmless, because the watch skips changes that it has already sent.
+			// Deps.Fleet may be ahead of the revision at which the watch starts. That is harmless, because the watch also
+			// receives all changes after that revision.
 			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, p := range f.Pods {
 					if match(p) {
@@ -159,7 +160,7 @@ func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	return nil
 }
 
-// pods returns the resource that implements Create and Update for pods. The other methods are implemented by podService.
+// pods returns the implementation of Create and Update for pods. The other methods are implemented by podService.
 func (a *API) pods() *resource {
 	return &resource{API: a, kind: kind.Pod, beforeWrite: a.warnIfUnschedulable, afterWrite: a.completePodResponse}
 }

@@ -17,14 +17,18 @@ type probeService struct {
 	*API
 }
 
-// maxResults is the largest number of results that ListProbeResults returns. defaultResults applies if the request sets no limit.
-const maxResults, defaultResults = 10000, 100
+const (
+	// maxResults is the largest number of results that ListProbeResults returns.
+	maxResults = 10000
+	// defaultResults limits the results of ListProbeResults if the request sets no limit.
+	defaultResults = 100
+)
 
-// probeBatch is the number of changes that WatchProbes takes from the probe table at a time.
+// probeBatch is the maximum number of changes that WatchProbes reads from Deps.Probes at a time.
 const probeBatch = 64
 
-// filter converts the filter of a request to a filter for the probe table. The label selector is matched against the pod's
-// current labels.
+// filter converts the filter of a request to a probes.Filter. The label selector is matched against the current labels of the
+// probe's pod.
 func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err error) {
 	sel, err := selector(f.GetLabelSelector())
 	if err != nil {

@@ -72,8 +72,8 @@ func relayInput[M any](
 	return ctx, cancel, input
 }
 
-// inputData wraps a client's data in a message for an agent. If the data is too large, the error refers to the given field of the
-// request.
+// inputData wraps a client's data in a message for an agent. It fails if the data exceeds maxInput. field is the name of the
+// request field to report in that error.
 func inputData(field string, data []byte) (*agentv1.InteractResponse, error) {
 	if len(data) > maxInput {
 		return nil, invalid(field, fmt.Sprintf("%d bytes, at most %d", len(data), maxInput))

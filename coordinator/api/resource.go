@@ -25,9 +25,10 @@ type resource struct {
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []spec.FieldError
-	// beforeWrite may modify a validated object before it is stored. afterWrite completes the response. Both hooks are also
-	// called in a dry run. When an object is created, the "old" parameter is nil.
-	beforeWrite, afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
+	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
+	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
+	// afterWrite completes the response of a successful Create or Update, even in a dry run. For a new object, old is nil.
+	afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
 	// reserve fills in values that the cluster allocates, such as a Service's IP address. The returned function is called with
 	// the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
@@ -35,10 +36,10 @@ type resource struct {
 	// default, the object's record is simply removed.
 	deletion func(old spec.Object) ([]store.Write, spec.Object)
 
-	// withStatus converts an object to a message that includes its status. It is used instead of ToProto for kinds whose status
-	// comes from other records.
+	// withStatus converts an object to a proto message and adds its status. It replaces Kind.ToProto for kinds whose status is
+	// not stored in the object.
 	withStatus func(*store.View, spec.Object) kind.Message
-	// statusFamilies are the families of store records that withStatus reads.
+	// statusFamilies lists the types of store records that withStatus reads.
 	statusFamilies []store.Family
 	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
 	// as the changed record.
@@ -71,7 +72,7 @@ func (r *resource) describe(n spec.ObjectName) string {
 	return r.kind.Singular() + " " + n.String()
 }
 
-// toProto returns an object as clients see it. The caller passes the revision of the object's record.
+// toProto returns an object as clients see it. revision is the revision at which the object was last stored.
 func (r *resource) toProto(v *store.View, object spec.Object, revision int64) (pb kind.Message) {
 	if r.withStatus != nil {
 		pb = r.withStatus(v, object)
@@ -255,7 +256,7 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 // template hash label.
 func keepIdentity(m, old *spec.Meta) {
 	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
-	if m.UID == "" { // the old record is unreadable, so the object gets a new identity
+	if m.UID == "" { // the stored object could not be decoded, so its UID is lost
 		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
 	}
 	m.DeleteTime, m.DeleteGrace, m.Revision = old.DeleteTime, old.DeleteGrace, 0
@@ -286,7 +287,8 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 	return object, revision, nil
 }
 
-// write stores an object and returns the new revision. It fails if the object's record no longer has the given revision.
+// write stores an object and returns the new revision. It fails unless the stored object still has the given revision, which is 0
+// for a new object. With validateOnly, it stores nothing.
 func (r *resource) write(ctx context.Context, object spec.Object, revision int64, validateOnly bool) (_ int64, err error) {
 	if r.reserve != nil {
 		done, refused := r.reserve(object)

@@ -16,8 +16,8 @@ func (a *API) services() *resource {
 	return &resource{API: a, kind: kind.Service, warn: a.proxyWarning, reserve: a.reserveAddresses}
 }
 
-// uncertainFor is how long a Service's addresses and ports stay reserved after a write with an unknown result. It is much longer
-// than the store's timeouts.
+// uncertainFor is how long a Service's addresses and ports stay reserved if it is unknown whether the Service was stored. It is
+// much longer than the store's timeouts.
 const uncertainFor = 5 * time.Minute
 
 func (a *API) reserveAddresses(object spec.Object) (done func(error), err error) {
@@ -35,7 +35,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 	}, nil
 }
 
-// proxyWarning warns if the Service's virtual address does not work on some nodes.
+// proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not ready on some nodes.
 func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	v, count, example := a.deps.Cache.View(), 0, ""
 	for rec := range v.All(store.NodeFacts) {
@@ -52,14 +52,14 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
 }
 
-// UpgradeServices adds defaults and cluster IPs to Services that were stored before muster had virtual addresses.
+// UpgradeServices adds defaults and cluster IPs to Services that were stored by a muster version without cluster IPs.
 func (a *API) UpgradeServices(ctx context.Context) {
 	services := a.services()
 	for rec := range a.deps.Cache.View().All(store.Services) {
 		if s := rec.Value.(*spec.Service); s.Spec.Type == "" && ctx.Err() == nil {
 			s = s.Clone()
 			spec.DefaultService(s)
-			// A conflict is harmless, because the competing write also allocates an address.
+			// A conflict is harmless: a concurrent update of the Service also allocates a cluster IP.
 			if _, err := services.write(ctx, s, rec.Revision, false); err != nil && !errors.Is(err, store.ErrConflict) {
 				a.deps.Log.Warn("service has no cluster IP until it is applied again", "service", s.Key(), "err", err)
 			}

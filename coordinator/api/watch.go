@@ -22,10 +22,10 @@ type watcher struct {
 	kind *kind.Kind
 	// families lists the types of store records from which the objects are built.
 	families []store.Family
-	// all returns the names of the objects that match the filter, in the order in which they are sent. It may include extra
-	// names, which are filtered out later.
+	// all returns the names of the objects for the watch's initial list, in order. It may include objects that do not match the
+	// request's filter, because watcher.lookup checks them again.
 	all func(*store.View) []spec.ObjectName
-	// lookup returns an object, or nil if it does not exist or does not match the filter.
+	// lookup returns an object, or nil if it does not exist or does not match the request's filter.
 	lookup func(*store.View, spec.ObjectName) kind.Message
 	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
 	// as the changed record.
@@ -125,7 +125,9 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 			}
 			seen[name] = true
 			if resumed && sent[name] == nil && matchesName(req, name) {
-				sent[name] = w.kind.NewMessage(name) // the client may have the object from an earlier stream
+				// The client may have received the object before it resumed the watch. A placeholder makes the change MODIFIED
+				// or DELETED.
+				sent[name] = w.kind.NewMessage(name)
 			}
 			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {
 				out = append(out, resp)

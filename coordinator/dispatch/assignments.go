@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// sendPods sends the node's assignments, their restart permits and the standby images.
+// sendPods sends an agent its assignments, the restart limiter's permits for those pods, and the images to pull as a standby node.
 func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	if err := d.sendAssignments(stream, s, full); err != nil {
 		return err
@@ -59,8 +59,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
-		// The pod may have started even if the store has no report of this. That can happen if an agent's data directory was
-		// lost, or if the store was restored from a snapshot.
+		// A pod that must run only once may have started although its stored status does not say so. That can happen if the
+		// agent's data directory was lost, or if the store was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)
@@ -137,8 +137,8 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// assigned returns the pods that the session's node should run, according to v. It considers only pods that are in the index or
-// were already sent. The index may lag behind v, so the caller must call waitIndexed before a full sync.
+// assigned returns the pods that the session's node should run, according to v. It considers only pods that are in d.byNode or
+// were already sent. d.byNode may lag behind v, so call waitIndexed first if the list must be complete.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {

@@ -56,8 +56,8 @@ func podWithProbes(i, j int) *spec.Pod {
 	}
 }
 
-// BenchmarkTakeResults measures the cost of decoding and recording one result, with 450,000 probes on 5,000 nodes that report in
-// random order. A batch of nine results corresponds to a probe period of 10 s.
+// BenchmarkTakeResults measures the cost of decoding and recording one probe result. It simulates 5,000 nodes with 90 probes
+// each, which report in random order. With a probe period of 10 s, a node sends a batch of nine results per second.
 func BenchmarkTakeResults(b *testing.B) {
 	const nodes, pods = 5000, 30
 	d := New(Config{}, Deps{Probes: probes.New()})
@@ -99,7 +99,7 @@ func BenchmarkTakeResults(b *testing.B) {
 	}
 }
 
-// BenchmarkBegin measures how long it takes to build the indexes at start-up, with 150,000 pods on 5,000 nodes.
+// BenchmarkBegin measures how long a new Dispatch takes to index 150,000 pods on 5,000 nodes.
 func BenchmarkBegin(b *testing.B) {
 	const nodes, pods = 5000, 30
 	log := slog.New(slog.DiscardHandler)

@@ -33,10 +33,11 @@ import (
 
 // Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner is the ID of the running coordinator. The ID changes with each restart.
+	// Owner is the ID of this coordinator. The ID changes with each restart.
 	Owner string
-	// ClusterID identifies the cluster. Generation increases with each restore from a snapshot.
-	ClusterID  string
+	// ClusterID identifies the cluster.
+	ClusterID string
+	// Generation increases with each restore from a snapshot.
 	Generation int64
 	// Version is the coordinator's version.
 	Version string
@@ -44,8 +45,9 @@ type Config struct {
 	PodCIDR netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey encrypts gossip messages. GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
-	GossipKey   []byte
+	// GossipKey encrypts gossip messages.
+	GossipKey []byte
+	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
 }
 
@@ -60,7 +62,7 @@ type Leases interface {
 
 // Authority issues and checks node certificates.
 type Authority interface {
-	// Join redeems a join token and signs the node's certificate request. Both results are DER-encoded.
+	// Join redeems a join token and signs the node's certificate request. cert and ca are DER-encoded.
 	Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error)
 	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
 	// last certificate.
@@ -90,14 +92,14 @@ type Deps struct {
 	Authority Authority
 	// Registry keeps track of the open sessions. If it is nil, New creates a registry.
 	Registry *Registry
-	// Restored tracks which bindings are confirmed after a restore from a snapshot. Only confirmed bindings are sent to agents.
-	// Restored may be nil.
+	// Restored decides which pods may be sent to agents after a restore from a snapshot, when the stored bindings may be out of
+	// date. It may be nil.
 	Restored *restored.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
-	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Wake when its result changes.
+	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Registry.Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
-	// Delivered is called when a session sends a binding for the first time. It must not block.
+	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
 	Log       *slog.Logger
 }
@@ -110,17 +112,17 @@ type Dispatch struct {
 	deps     Deps
 	requests *requestTable
 
-	// The mutex of the Registry also guards the indexes below.
+	// Registry.mu also guards the fields from byNode to indexAdvanced.
 	*Registry
 	byNode map[string]map[spec.ObjectName]bool // names of the pods that are bound to each node
 	bound  map[spec.ObjectName]string          // node to which each pod is bound
-	names  map[string]spec.ObjectName          // by pod uid
+	names  map[string]spec.ObjectName          // name of each pod, by UID
 	uids   map[spec.ObjectName]string
-	// routes contains the routing information of each node.
+	// routes contains the address and pod network mode of each node, by node name.
 	routes map[string]routeInfo
-	// indexed is the last store revision that was applied to the indexes. The channel indexAdvanced is closed and replaced after
-	// each update.
-	indexed       int64
+	// indexed is the store revision up to which the maps above are current.
+	indexed int64
+	// indexAdvanced is closed and replaced whenever d.indexed is updated.
 	indexAdvanced chan struct{}
 	statuses      *statusQueues
 	// opening limits how many sessions are being opened concurrently.
@@ -143,7 +145,8 @@ func New(cfg Config, deps Deps) *Dispatch {
 	}
 }
 
-// Run maintains the indexes and writes pod statuses until ctx is canceled. It then closes all sessions.
+// Run tracks the changes in the store and writes the pod statuses that agents report. When ctx is canceled, it closes all
+// sessions and returns.
 func (d *Dispatch) Run(ctx context.Context) error {
 	var writers sync.WaitGroup
 	for _, q := range d.statuses.queues {
@@ -159,7 +162,7 @@ func (d *Dispatch) Run(ctx context.Context) error {
 	return nil
 }
 
-// rebuild fills the indexes and the probe table from v, in parallel.
+// rebuild refills d's indexes of pods and nodes from v. In parallel, it refills Deps.Probes.
 func (d *Dispatch) rebuild(v *store.View) {
 	var declaring sync.WaitGroup
 	declaring.Go(func() { d.declareAllProbes(v) })
@@ -194,7 +197,8 @@ func (d *Dispatch) index(v *store.View) {
 	}
 }
 
-// declareAllProbes fills the probe table from the stored pods and statuses, so that the API can list probes before agents reconnect.
+// declareAllProbes adds the probes of all bound pods to Deps.Probes, and removes those of other pods. The API can then list
+// probes before agents reconnect.
 func (d *Dispatch) declareAllProbes(v *store.View) {
 	names := make([]spec.ObjectName, 0, v.Len(store.Bindings))
 	for rec := range v.All(store.Bindings) {
@@ -229,8 +233,8 @@ func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
 }
 
-// shouldRun reports whether a bound pod should be sent to its node. It returns false if the pod has stopped, or if its binding
-// still needs to be confirmed after a restore.
+// shouldRun reports whether a bound pod should be sent to its node. It is false if the pod has stopped, or must still wait after
+// a restore from a snapshot.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
@@ -241,12 +245,12 @@ func (d *Dispatch) indexedLocked(revision int64) {
 	d.indexAdvanced = make(chan struct{})
 }
 
-// Wait blocks until the indexes have caught up with the cache. It fails only if ctx is canceled.
+// Wait blocks until Run has processed everything that is now in the store's cache. It fails only if ctx is canceled.
 func (d *Dispatch) Wait(ctx context.Context) error {
 	return d.waitIndexed(ctx, d.deps.Cache.View().Revision())
 }
 
-// waitIndexed blocks until the indexes have reached the revision.
+// waitIndexed blocks until Run has processed all store changes up to the revision.
 func (d *Dispatch) waitIndexed(ctx context.Context, revision int64) error {
 	for {
 		d.mu.Lock()
@@ -280,7 +284,7 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 	d.wakeLocked(node)
 }
 
-// apply updates the indexes and wakes the sessions that the changes affect.
+// apply updates d's indexes of pods and nodes, and wakes the sessions that the changes affect.
 func (d *Dispatch) apply(changes store.Changes) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -312,7 +316,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 				d.wakeLocked(d.bound[name])
 			}
 		case store.Config:
-			if c.Key == restored.Key { // the restore state has changed, so more bindings may be ready to send
+			if c.Key == restored.Key { // pods that had to wait after a snapshot restore may now be ready to send
 				for _, s := range d.sessions {
 					s.wake()
 				}
@@ -346,8 +350,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 	d.indexedLocked(changes.Revision)
 }
 
-// nameOf returns the name of the pod with the given UID. The index may be out of date, so nameOf scans the cache if the UID is
-// not indexed.
+// nameOf returns the name of the pod with the given UID. If the UID is not in d.names yet, it scans all pods in the store's cache.
 func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	d.mu.Lock()
 	n, ok := d.names[uid]

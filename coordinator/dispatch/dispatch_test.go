@@ -193,7 +193,7 @@ func (a *agent) recv() *agentv1.ConnectResponse {
 	return m
 }
 
-// open reads the Welcome message and the full sync that follows it.
+// open reads the Welcome message and the initial state that follows it. It returns the first Assignments message.
 func (a *agent) open() *agentv1.Assignments {
 	a.w.t.Helper()
 	if a.recv().GetWelcome() == nil {
@@ -202,7 +202,7 @@ func (a *agent) open() *agentv1.Assignments {
 	return a.full()
 }
 
-// full reads the messages of a full sync: Services, then ConfigMaps and Secrets, then assignments.
+// full reads the initial state of a session: Services, then ConfigMaps and Secrets, then the first Assignments message.
 func (a *agent) full() *agentv1.Assignments {
 	a.w.t.Helper()
 	if m := a.recv(); !m.GetServices().GetFull() {
@@ -545,7 +545,7 @@ func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 	if len(rows) != len(want) {
 		t.Errorf("%d probes, want %d", len(rows), len(want))
 	}
-	// Probes must be removed even if no agent is connected.
+	// Deleting a pod or its binding must remove the pod's probes, even if no agent is connected.
 	for i, name := range []string{"web", "moved"} {
 		key := []store.Key{
 			store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}),
@@ -650,7 +650,7 @@ func TestExecUsesSeparateStream(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	<-ids
-	// The type of the response stream must match the request.
+	// The response to Exec must arrive on an Interact stream, not on an Answer stream.
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- w.d.Exec(ctx, "node-1", ask(), input, nil) }()
@@ -680,7 +680,8 @@ func TestNodeReportsEventsOnlyForItselfAndItsPods(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: &agentv1.EventBatch{Events: []*musterv1.Event{
 		event("Pod", "web"), event("Pod", "other"), event("Node", "node-1"), event("Node", "node-2"), event("Deployment", "web"),
 	}}}})
-	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // wait for an ack, which arrives after the events are processed
+	// Messages are handled in order. Once this status is acknowledged, the events have been processed.
+	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch})
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.events) != 2 || w.events[0].Involved.Name != "web" || w.events[1].Involved.Name != "node-1" || w.events[0].Node != "node-1" {

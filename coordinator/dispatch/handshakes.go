@@ -15,23 +15,27 @@ import (
 )
 
 const (
-	// maxHandshakes limits the number of concurrent handshakes. The limit applies separately to known agents and to unknown peers
-	// that claim to be agents. After handshakeSlotTimeout, a handshake no longer counts toward the limit.
-	maxHandshakes        = 64
+	// maxHandshakes limits the number of concurrent TLS handshakes. The limit applies separately to agents that have connected
+	// before, and to other peers that claim to be agents.
+	maxHandshakes = 64
+	// handshakeSlotTimeout is the time after which a slow handshake no longer counts toward maxHandshakes.
 	handshakeSlotTimeout = time.Second
 	// ConnectionTimeout is how long a client may take to connect.
 	ConnectionTimeout = 20 * time.Second
-	// maxAgents limits the size of the cache of known agents. It is larger than the number of nodes in any supported cluster.
+	// maxAgents limits the size of Handshakes.agents. It is larger than the number of nodes in any supported cluster.
 	maxAgents = 20_000
 	// maxUnauthAge limits the lifetime of a connection without a client certificate.
 	maxUnauthAge = time.Minute
 
-	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting agents.
+	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 agents
+	// that wait for their TLS handshake.
 	maxUnauthBytes = 64 << 20
-	// These are the estimated bytes per unauthenticated connection in each stage: queued, in the handshake, and served by gRPC.
-	waitingCost   = 10 << 10
+	// waitingCost is the estimated memory in bytes of a connection that waits for its TLS handshake.
+	waitingCost = 10 << 10
+	// handshakeCost is the estimated memory in bytes of a connection during its TLS handshake.
 	handshakeCost = 32 << 10
-	unauthCost    = 64 << 10
+	// unauthCost is the estimated memory in bytes of an established gRPC connection without a client certificate.
+	unauthCost = 64 << 10
 )
 
 // Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
@@ -41,20 +45,21 @@ const (
 // number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
 // wait.
 //
-// An agent that has connected before is recognized by its SNI name. Known agents have a separate queue and are exempt from the
-// memory limit. Peers that only claim to be agents therefore cannot block them.
+// An agent that has connected before is recognized by its SNI name. Such agents have a separate queue and are exempt from the
+// memory limit for unauthenticated connections. Peers that only claim to be agents therefore cannot block them.
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents contains the SNI names of known agents. An attacker could replay a name, because SNI is sent in plain text. A name
-	// is therefore removed when a connection uses it. It is added again only after a successful handshake with a node
-	// certificate.
+	// agents contains the SNI names of agents that have connected before. An attacker could replay a name, because SNI is sent in
+	// plain text. A name is therefore removed when a connection uses it. It is added again only after a successful handshake with
+	// a node certificate.
 	agents *lru.Cache[string, struct{}]
-	// These semaphores limit the concurrent handshakes of known and of unknown agents. An unknown agent proceeds without a slot
-	// after it has waited for maxWait.
-	knownSlots, unknownSlots slots
-	maxWait                  time.Duration
-	unauth                   *unauthListener
+	// knownSlots limits the concurrent handshakes of agents that have connected before.
+	knownSlots slots
+	// unknownSlots limits the concurrent handshakes of unrecognized agents. After waiting for maxWait, they proceed anyway.
+	unknownSlots slots
+	maxWait      time.Duration
+	unauth       *unauthListener
 	// Stop aborts all handshakes and closes unauthenticated connections. Without it, a silent peer could delay the shutdown of
 	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
@@ -63,8 +68,8 @@ type Handshakes struct {
 
 // NewHandshakes returns gRPC server credentials that use the given TLS config.
 //
-// maxWait limits how long an unknown agent waits before its handshake starts. An attacker can keep the queue full, so that every
-// unknown agent waits this long. maxWait must therefore be much shorter than the lease TTL.
+// maxWait limits how long an agent waits for its handshake if it has not connected to this server before. An attacker can make
+// every such agent wait this long, so maxWait must be much shorter than the lease TTL.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -103,7 +108,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// Read the SNI name from the ClientHello here, so that the connection can be queued before TLS starts. Queuing it inside
+	// Find the SNI name in the raw ClientHello, so that an agent can wait for its turn before TLS starts. Waiting inside
 	// crypto/tls would need more than twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
@@ -124,7 +129,7 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		if err == nil {
 			defer release()
 		}
-		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // restart the timeout after the wait
+		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // time spent in the queue does not count
 			return nil, credentials.TLSInfo{}, err
 		}
 	}

@@ -16,8 +16,8 @@ import (
 
 const testMaxWait = 2 * time.Second
 
-// busyHandshakes returns a Handshakes and a node's credentials. The semaphore for unknown agents is full until the returned
-// function is called.
+// busyHandshakes returns a Handshakes and a node's credentials. All of Handshakes.unknownSlots is taken until release is called,
+// so new agents must wait.
 func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.Open(t.Context(), memory.New(), nil)
@@ -103,7 +103,7 @@ func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
 	}
 }
 
-// checkDuration checks how long a client's handshake takes, in a synctest bubble.
+// checkDuration checks how long a client's handshake takes. Call it inside synctest.Test.
 func (h *Handshakes) checkDuration(t *testing.T, who string, client *tls.Config, want time.Duration) {
 	t.Helper()
 	begun := time.Now()

@@ -30,7 +30,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	return d.routes[node] != before
 }
 
-// mark records that the route to a node may have changed. If the node name is empty, all nodes are marked.
+// mark records that the route to a node may have changed, so that sendNetwork checks it. An empty name stands for all nodes.
 func (s *session) mark(node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// member registers a node of the pod network with a pod CIDR.
+// member stores a node that is part of the pod network and has the given pod CIDR.
 func (w *world) member(name, address, cidr string) {
 	w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: address, Network: spec.NetworkHostGW})
 	w.put(store.Key{Family: store.NodeNetworks, Name: name}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix(cidr)})
@@ -80,7 +80,7 @@ func TestNetworkIsSentInFullAndThenAsChanges(t *testing.T) {
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, nil)
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-3]`)
 
-	// A new session gets a full sync. A node outside the pod network gets no routes.
+	// A new session gets all routes again. A node outside the pod network gets no routes.
 	w.connectInNetwork(2).expect(`full true own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
 	w.connect(3).open()
 }

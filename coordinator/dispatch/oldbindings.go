@@ -16,8 +16,8 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's old bindings: bindings that were replaced, but whose pods may still be running. It omits the
-// bindings of previous agents with a different data directory. The current agent cannot know whether those pods have exited.
+// oldBindings returns the node's old bindings, which have ended although their processes may still be running. It omits the
+// bindings of previous agents with a different data directory. The current agent cannot know whether those processes have exited.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -54,8 +54,8 @@ func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error
 	return nil
 }
 
-// releaseStopped deletes the old bindings that the agent reports as stopped. An error ends the session. The agent then repeats
-// its reports in the next session.
+// releaseStopped deletes the old bindings whose pods have stopped. notYours has the agent's statuses that match no current
+// binding. After an error, the caller must end the session, so that the agent sends the statuses again.
 func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil

@@ -16,10 +16,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxRequests limits the concurrent requests to one node. Port-forward connections have the separate limit maxForwards, because
-// they are long-lived and must not block other requests.
 const (
+	// maxRequests limits the concurrent requests to one node, not counting port-forward connections.
 	maxRequests = 64
+	// maxForwards limits the port-forward connections to one node. They are long-lived and must not use up maxRequests.
 	maxForwards = 256
 )
 
@@ -42,7 +42,7 @@ type request struct {
 	to    *session
 	parts chan responsePart
 	done  chan struct{} // closed when the caller or the session is gone
-	// input carries the input of an exec or port-forward request. It is nil for other requests.
+	// input carries the data that Exec streams to the agent. It is nil for a request from Ask.
 	input <-chan *agentv1.InteractResponse
 	// forward is true for a port-forward request.
 	forward bool
@@ -69,7 +69,7 @@ func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take 
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
 
-// Exec is like Ask, but also streams input to the node. It serves exec and port-forward.
+// Exec is like Ask, but also streams input to the node. It is used for exec, port-forward and image requests.
 func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse,
 	take func(*agentv1.InteractRequest) error) error {
 	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
@@ -201,9 +201,9 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*r
 	return nil, errRequestGone
 }
 
-// relay runs a callback that reads the response stream, and passes the callback's error to the requester. If the request is
-// canceled, relay returns without waiting for the callback, because the stream may be idle for a long time. The callback then
-// exits when the gRPC handler returns.
+// relay runs take, which reads the agent's response stream, and passes its error to the waiting call of Ask or Exec. If the
+// request is canceled, relay does not wait for take, because the stream may be idle for a long time. take then exits when the
+// gRPC handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()
@@ -218,7 +218,7 @@ func (q *request) relay(ctx context.Context, take func() error) error {
 	}
 }
 
-// deliver passes one part of the response to the requester, and blocks until it is received.
+// deliver passes one part of the agent's response to the waiting call of Ask or Exec. It blocks until the part is received.
 func (q *request) deliver(ctx context.Context, a responsePart) error {
 	select {
 	case q.parts <- a:

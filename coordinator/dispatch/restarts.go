@@ -16,13 +16,15 @@ import (
 
 // RestartLimiter decides which pods may be restarted after a liveness failure. *restarts.Table implements it.
 type RestartLimiter interface {
-	// Permit returns the restart permit for a pod's binding, or false if no limiter applies to the pod.
+	// Permit returns the limiter's current decision on whether the agent may restart the pod. The bool is false if the limiter
+	// does not apply to the pod.
 	Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool)
-	// Observe records the restart reports of a node's agent.
+	// Observe records what a node's agent reports about the liveness restarts of its pods.
 	Observe(node string, words []spec.RestartReport)
 }
 
-// sendRestartPermits sends the restart permits of all assigned pods, if any of them has changed.
+// sendRestartPermits tells the agent which of its pods the restart limiter allows to restart. It sends the whole list, but only
+// after a change.
 func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	if d.deps.Restarts == nil {
 		return nil
@@ -32,7 +34,7 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	for _, sent := range s.sent {
 		p, ok := fleet.LookupPod(v, sent.name)
 		if !ok || p.Epoch != sent.epoch {
-			continue // a newer assignment will follow
+			continue // the pod was deleted or bound again, so an update will follow
 		}
 		if g, ok := d.deps.Restarts.Permit(v, &p); ok {
 			now = append(now, g)
@@ -47,7 +49,7 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: permits}})
 }
 
-// handleRestarts passes restart reports to the limiter, unless a newer session has replaced s.
+// handleRestarts passes an agent's reports about liveness restarts to the restart limiter, unless a newer session has replaced s.
 func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) error {
 	reports, err := wire.RestartReportsFromProto(pb)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fakeLimiter returns the permits that the test sets.
+// fakeLimiter is a RestartLimiter whose decisions the test sets.
 type fakeLimiter struct {
 	mu       sync.Mutex
 	pods     map[string]spec.RestartPermit

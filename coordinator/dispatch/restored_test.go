@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// afterRestore marks the store as restored from a snapshot. The waiting period after the restore is not over yet.
+// afterRestore simulates a recent restore from a snapshot. A stored pod is then assigned only if its agent reports that it has the pod.
 func (w *world) afterRestore() *restored.Recovery {
 	w.t.Helper()
 	w.restored(true)
@@ -23,7 +23,7 @@ func (w *world) afterRestore() *restored.Recovery {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if err := w.d.Wait(w.t.Context()); err != nil { // let the initial indexing finish before changing deps
+	if err := w.d.Wait(w.t.Context()); err != nil { // avoid a data race: Run reads w.d.deps while it starts
 		w.t.Fatal(err)
 	}
 	w.d.deps.Restored = window

@@ -30,15 +30,17 @@ import (
 const (
 	// helloTimeout is how long an agent may take to send Hello on a new stream.
 	helloTimeout = 5 * time.Second
-	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the agent's timeout for the full sync.
+	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the time for which the agent
+	// waits for its first assignments.
 	localPodsTimeout = 4 * time.Second
-	// maxOpening limits how many sessions are opened concurrently. After openSlotTimeout, a slow session no longer counts toward
-	// the limit.
-	maxOpening      = 64
+	// maxOpening limits how many sessions are opened concurrently.
+	maxOpening = 64
+	// openSlotTimeout is the time after which a session that is slow to open no longer counts toward maxOpening.
 	openSlotTimeout = 2 * time.Second
 	// maxChunkPods limits the number of assignments in one message. The size limit maxChunkBytes also applies.
 	maxChunkPods = 200
-	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session starts with a full sync.
+	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session sends the
+	// complete state again.
 	maxQueued = 256
 )
 
@@ -79,7 +81,8 @@ type session struct {
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
-	// old contains the old bindings that the agent has not yet reported in this session. Only the receiving goroutine uses it.
+	// old contains the node's ended bindings for which the agent has not yet sent a status in this session. Only the receiving
+	// goroutine uses it.
 	old map[bindingID]store.Key
 
 	mu      sync.Mutex
@@ -95,7 +98,7 @@ type sentPod struct {
 	handle          uint32
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
-	// drainStart is the time at which the session began to delay the stop request (see Dispatch.draining).
+	// drainStart is the time at which Dispatch.draining began to delay the pod's stop. It is zero if there is no delay.
 	drainStart time.Time
 }
 
@@ -110,7 +113,8 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// Connect implements AgentService. It opens the node's lease, sends a full sync, and then exchanges updates until the session ends.
+// Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
+// until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	hello, err := d.receiveHello(stream)
 	if err != nil {
@@ -119,7 +123,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
-	// Acquire a slot before opening the lease. In the opposite order, a long wait would make the agent's first renewal late.
+	// Only maxOpening sessions may open at a time. Wait before the lease is opened, because waiting afterwards would make the
+	// agent's first renewal late.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -148,7 +153,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer d.dismiss(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// Wait until the cache has the new lease record. A full sync from an older state would make fencing unsafe.
+	// Wait until the cache has reached the revision at which the lease was opened. An older state could assign the agent a fenced
+	// pod that has already moved.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -187,8 +193,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// Load the node's old bindings, which newer bindings have replaced. This session never assigns them, so the agent will not
-	// start their pods again.
+	// Load the node's old bindings, which have ended. This session never assigns them, so the agent will not start their pods again.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -252,8 +257,8 @@ func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, t
 // maxLocalPods limits the number of local pods that an agent may report.
 const maxLocalPods = 5000
 
-// receiveLocalPods reads the list of pods that the agent has on its node. After a restore from a snapshot, this list is used to
-// confirm the stored bindings.
+// receiveLocalPods reads the list of pods that the agent has on its node. After a restore from a snapshot, this list shows which
+// of the stored bindings are still valid.
 func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
 	m, err := receiveWithin(s.ctx, stream, localPodsTimeout, errLocalPods)
 	h := m.GetHoldings()
@@ -328,7 +333,7 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 	}
 }
 
-// sendLoop sends all messages after the full sync. No other goroutine may send on the stream.
+// sendLoop sends updates to the agent after Connect has sent the initial state. No other goroutine may send on the stream.
 func (d *Dispatch) sendLoop(stream connectStream, s *session, services *endpoints.Watch, received <-chan error) error {
 	for {
 		var err error

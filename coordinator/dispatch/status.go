@@ -29,8 +29,8 @@ type pendingStatus struct {
 	from   *session
 }
 
-// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if the view is too old
-// to decide.
+// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if v has not reached
+// the status's epoch yet.
 func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
@@ -62,7 +62,8 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final, so keep it. But attach it to the newest session, because writes from a closed session fail.
+	// A Stopped status is final, so it wins over other statuses of the same epoch. Take the session from the newer status,
+	// because writes for a closed session fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -109,8 +110,8 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// handleStatuses queues the statuses that belong to the node's current bindings. It rejects all other statuses with NotYours.
-// They must not enter the queue, where they could replace a valid status.
+// handleStatuses queues an agent's pod statuses for writing. It answers NotYours if a status does not match a current binding of
+// the node. Such a status must not enter the queue, where it could replace a valid one.
 func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
@@ -176,8 +177,8 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 		})
 }
 
-// writeBatch writes and acknowledges statuses. Each write succeeds only if the pod's binding and the session's lease are
-// unchanged. The function returns false if the batch must be retried. Retrying is safe, because the writes are idempotent.
+// writeBatch stores pod statuses and acknowledges them to the agents. Each write succeeds only if the pod's binding and the
+// node's lease are unchanged. It returns false if the batch must be retried. Retrying is safe, because the writes are idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -207,7 +208,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
-			// a finished pod stays finished, even if the agent lost its state
+			// A finished pod stays finished, even if the agent has lost its state.
 			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() {
 				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}

@@ -1,19 +1,19 @@
 // Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an eviction. It does no I/O.
 //
-// The caller must serialize concurrent evictions. To do so, each eviction's transaction must rewrite the state record of every
-// affected budget.
+// The caller must serialize concurrent evictions. To do so, each eviction must update the spec.BudgetState of every affected
+// budget with a compare-and-swap.
 package disruption
 
 import "github.com/musterhq/muster/internal/spec"
 
-// Pod contains the state of a pod that matters to budgets.
+// Pod contains the state of a pod that matters to disruption budgets.
 type Pod struct {
 	*spec.Pod
 	Phase spec.Phase
 	Ready bool
-	// Leaving is true if the pod is being deleted or has a stop request.
+	// Leaving is true if the pod is being deleted, or is being stopped in order to move.
 	Leaving bool
-	// Replicas is the desired size of the pod's Deployment. It is ignored for bare pods.
+	// Replicas is the desired size of the pod's Deployment. It is ignored for pods without an owner.
 	Replicas int32
 }
 

@@ -155,16 +155,16 @@ func TestAllows(t *testing.T) {
 	}
 }
 
-// evictionRead is an eviction that has read the current state, but has not written yet.
+// evictionRead is a simulated eviction that has read the pods, but has not committed yet.
 type evictionRead struct {
 	pods  []Pod
-	state int // the budget state's revision
+	state int // number of evictions committed before the read
 	pod   int
-	lost  int // healthy pods lost so far for reasons other than eviction
+	lost  int // number of pods that had become unhealthy without an eviction, at the time of the read
 }
 
 // This test interleaves evictions with readiness changes and node losses. Each eviction has two steps, a read and a write. The
-// write fails if the budget's state has changed since the read.
+// write fails if another eviction has committed since the read.
 func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 8).Draw(t, "pods")
@@ -232,7 +232,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				}
 			case 4:
 				fall(i)
-			case 5: // the node is lost
+			case 5: // a node with two pods is lost
 				fall(i)
 				fall((i + 1) % n)
 			case 6: // the pod is replaced or becomes ready again

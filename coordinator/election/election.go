@@ -22,7 +22,7 @@ import (
 // ErrNotLeader means that this coordinator is not the leader.
 var ErrNotLeader = errors.New("not the leader")
 
-// Key is the key that the leader owns.
+// Key is the store key that names the current leader.
 var Key = store.Key{Family: store.Leader, Name: "leader"}
 
 // retryDelay is the pause after a store error.
@@ -30,7 +30,7 @@ const retryDelay = 200 * time.Millisecond
 
 // Config configures an Elector.
 type Config struct {
-	// Owner is the ID of the running coordinator. The ID changes with each restart.
+	// Owner is the ID of this coordinator. The ID changes with each restart.
 	Owner string
 	// TTL is how long the leader key remains after the leader has crashed. The default is 5 s and the minimum is 2 s.
 	TTL time.Duration
@@ -47,10 +47,10 @@ type Term struct {
 	Revision int64
 }
 
-// Cond returns the condition that every write of this term must include.
+// Cond returns a transaction condition that fails once this leadership has ended. The leader must add it to every write.
 func (t Term) Cond() store.Cond { return store.Cond{Key: Key, Revision: t.Revision} }
 
-// Elector campaigns for leadership, and campaigns again after each term.
+// Elector tries to make this coordinator the leader, and tries again whenever the leadership ends.
 type Elector struct {
 	cfg   Config
 	store store.Store
@@ -118,8 +118,8 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		}
 		free := store.Cond{Key: Key}
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// Wait if another coordinator owns the key. If the key has our own ID, overwrite it. Such a key remains from an
-			// earlier term, or from a write with an unknown result.
+			// Wait if another coordinator owns the leader key. If the key has our own ID, overwrite it. It then remains from our
+			// earlier leadership, or from a write that succeeded without our knowledge.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
 				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
@@ -142,7 +142,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 	}
 }
 
-// awaitVacancy blocks until the leader key may have changed. It keeps the candidate's lease alive while it waits.
+// awaitVacancy blocks until the leader key may have changed. While it waits, it keeps the given etcd lease alive.
 func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseID) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -174,14 +174,14 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 	}
 }
 
-// keepAlive renews the lease once. The call times out when the next renewal is due.
+// keepAlive renews the etcd lease once. The call times out when the next renewal is due.
 func (e *Elector) keepAlive(ctx context.Context, id store.LeaseID) error {
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.TTL/3)
 	defer cancel()
 	return e.store.KeepAlive(ctx, id)
 }
 
-// runTerm runs the callback for one term. It cancels the callback's context when the leadership is lost.
+// runTerm calls lead for one period of leadership, and then resigns. It cancels lead's context if the leadership is lost.
 func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
 	defer e.revoke(id)
 	ctx, depose := context.WithCancelCause(ctx)
@@ -197,7 +197,7 @@ func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead fu
 	return err
 }
 
-// renewLease keeps the lease alive. It returns nil when ctx is canceled, and an error if the leadership is lost.
+// renewLease keeps the etcd lease of the leader key alive. It returns nil when ctx is canceled, and an error if the leadership is lost.
 func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	alive := time.NewTicker(e.cfg.TTL / 3)
 	defer alive.Stop()
@@ -247,7 +247,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		}
 		recs, revision, err := e.store.List(ctx, store.Leader)
 		if err != nil {
-			continue // retry: the watch fails with ErrCompacted again, which leads back here
+			continue // the next Watch fails with ErrCompacted again, so List is retried
 		}
 		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
 			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)

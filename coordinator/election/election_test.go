@@ -232,7 +232,7 @@ func TestResignationAllowsImmediateTakeover(t *testing.T) {
 			return wait(lead, term)
 		})
 		defer second()
-		time.Sleep(10 * time.Hour) // both candidates keep their leases alive
+		time.Sleep(10 * time.Hour) // both candidates keep their etcd leases alive
 		select {
 		case <-elected:
 			t.Fatal("two leaders at the same time")
@@ -322,7 +322,7 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 						t.Errorf("elected after %v, want %v", took, 2*retryDelay)
 					}
 					terms++
-					time.Sleep(30 * time.Second) // wait until the delayed write has been applied
+					time.Sleep(30 * time.Second) // a delayed write of the leader key reaches the store in this time
 					if _, err := s.Commit(lead, store.Txn{If: []store.Cond{term.Cond()},
 						Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "x"}, Value: &spec.Blob{}}}}); err != nil {
 						t.Errorf("write of the leader: %v", err)
@@ -488,7 +488,7 @@ func TestFailedCampaignLeaksNoLeaseAndLogsOnce(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		granted++ // also count the lease of the successful campaign
+		granted++ // one Grant was not counted, because it happened while the hook was removed
 		if granted < 100 || granted != revoked || !led {
 			t.Errorf("%d leases granted, %d revoked, led %v", granted, revoked, led)
 		}
@@ -559,7 +559,7 @@ func TestTermsNeverOverlapInTheStore(t *testing.T) {
 				wg.Go(func() {
 					_ = e.Run(ctx, func(lead context.Context, term Term) error {
 						for n := 0; lead.Err() == nil && n < 20; n++ {
-							// Deliberately ignore the term's context, to simulate a write that is in flight when the leader is deposed.
+							// Use ctx, which outlives the leadership, to simulate a write that is in flight when the leader is replaced.
 							_, _ = s.Commit(ctx, store.Txn{
 								If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: mark, Value: &spec.Blob{Data: fmt.Append(nil, term.Revision)}}},
 							})

@@ -33,10 +33,10 @@ type member struct {
 type backend struct {
 	spec.Endpoint
 	// unreachable is true if the pod is unready only because its node does not respond.
-	//
-	// lastResort marks an unreachable pod that may be healthy, because the fault may be in the coordinator's network. A Service
+	unreachable bool
+	// lastResort is true if an unreachable pod may be healthy, because the coordinator's own network may be at fault. A Service
 	// uses such pods if it has no ready pods.
-	unreachable, lastResort bool
+	lastResort bool
 }
 
 // label is an index key that consists of a pod label and a namespace.
@@ -46,10 +46,10 @@ type label struct{ namespace, key, value string }
 type entry struct {
 	service *spec.Service      // nil if only an Endpoints object exists
 	manual  *spec.Endpoints    // written by a user; nil if the Service has a selector
-	route   *spec.ServiceRoute // a cache that all sessions share; reset to nil when the entry changes
+	route   *spec.ServiceRoute // cached result of Table.Route; reset to nil when the endpoints change
 	indexed label              // the key of this entry in Table.selecting
 	members map[string]backend // by the pod's name
-	changed int64              // highest revision of the records from which the entry was computed
+	changed int64              // store revision of the last change to the Service or its endpoints
 }
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
@@ -146,8 +146,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.notifyLocked(dirty)
 }
 
-// lookup returns the table's data for a pod, or nil if the pod does not exist or is not bound. The endpoint field is empty if the
-// pod has no IP address or has finished.
+// lookup reads a pod from v. It returns nil if the pod does not exist or is not bound. member.endpoint is empty if the pod has no
+// IP address or has finished.
 func lookup(v *store.View, name spec.ObjectName) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
@@ -170,7 +170,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
-// syncPodLocked updates a pod from the view v. It adds the names of the affected Services to the given set.
+// syncPodLocked updates the table with a pod's state in v. It adds the Services whose endpoints have changed to the set dirty.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
@@ -242,8 +242,8 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	return true
 }
 
-// syncServicesLocked updates the named Services from the view v. When a namespace gets its first Service, it also loads the pods
-// of that namespace.
+// syncServicesLocked updates the table with the state of the named Services in v. When a namespace gets its first Service, it
+// also loads the pods of that namespace.
 func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
 	first := map[string]bool{}
 	for name := range names {
@@ -262,7 +262,7 @@ func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName
 	}
 }
 
-// syncServiceLocked rebuilds or removes the entry of one Service.
+// syncServiceLocked recomputes the endpoints of one Service. It removes them if v has neither a Service nor Endpoints of that name.
 func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
 	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
@@ -313,8 +313,8 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 	return e, true
 }
 
-// endpoints converts the entry to an Endpoints object. It returns false if the Service has no selector and the user has not
-// created Endpoints for it.
+// endpoints returns the Service's Endpoints object. ok is false if the Service has no selector and the user has not created
+// Endpoints for it.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
 	case e.manual != nil:
@@ -332,7 +332,8 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	return out, true
 }
 
-// Route returns the routing information for a Service, or nil if it does not exist. The result is shared and must not be modified.
+// Route returns what nodes need to forward traffic to a Service, or nil if the Service does not exist. The result is shared and
+// must not be modified.
 func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -387,8 +388,8 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	return false
 }
 
-// targetPort returns the number of the pod port to which the Service port p forwards. A port name is looked up in the endpoints,
-// and the first match is used. If no endpoint has that name, the Service's own port number is used.
+// targetPort returns the number of the pod port to which the Service port p forwards. It takes the number from the first endpoint
+// that serves p. Without such an endpoint, it returns p's target port if that is a number, and otherwise p.Port.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
 		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {
@@ -398,7 +399,7 @@ func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	return cmp.Or(p.Target.Number, p.Port)
 }
 
-// Get returns the endpoints of one Service.
+// Get returns the endpoints of one Service, and reports whether its Endpoints object exists.
 func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -409,7 +410,7 @@ func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	return e.endpoints()
 }
 
-// List returns the matching Endpoints, sorted by namespace and name, and the table's revision.
+// List returns the matching Endpoints, sorted by namespace and name. It also returns the store revision that the table has reached.
 func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revision int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -449,7 +450,8 @@ func (w *Watch) Close() {
 // C returns a channel that is notified when Take has new results.
 func (w *Watch) C() <-chan struct{} { return w.c }
 
-// Take returns the sorted names of the Services that may have changed since the last call, and the table's revision.
+// Take returns the sorted names of the Services that may have changed since the last call. It also returns the store revision
+// that the Table has reached.
 func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	w.t.mu.Lock()
 	dirty, revision := w.dirty, w.t.revision

@@ -91,7 +91,7 @@ func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error 
 		}
 		_, err := w.store.Commit(ctx, t)
 		if errors.Is(err, store.ErrNotFound) && attempt == 0 {
-			w.lease = 0 // the lease has expired, so retry with a new one
+			w.lease = 0 // the etcd lease has expired, so retry with a new one
 			continue
 		}
 		return err

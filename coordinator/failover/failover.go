@@ -34,54 +34,61 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the longest normal delay of the leader loop. A longer delay is added to the time that nodes have to renew
+	// MaxLoopLag is the longest normal delay of the leader loop. After a longer delay, nodes get that much extra time to renew
 	// their leases.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
-	// reconnectWait is how long a new leader waits for an agent to reconnect, unless the node's guard reports a problem. Agents
-	// retry within 5 s. The wait grows by reconnectWaitPerNode for each disconnected node, because TLS handshakes compete for CPU
-	// time. The wait restarts whenever a node reconnects, but the total is limited to maxReconnectWait.
-	reconnectWait, reconnectWaitPerNode, maxReconnectWait = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
-	// maxGrace limits the extra time that nodes get for their lease renewals while other nodes reconnect after a leader change.
+	// reconnectWait is how long a new leader waits for an agent to reconnect, unless a check of the node's guard shows a problem.
+	// Agents retry within 5 s. The wait starts again whenever another node reconnects.
+	reconnectWait = 5 * time.Second
+	// reconnectWaitPerNode is added to reconnectWait for each disconnected node, because TLS handshakes compete for CPU time.
+	reconnectWaitPerNode = 5 * time.Millisecond
+	// maxReconnectWait limits the total time for which a leader waits for an agent to reconnect.
+	maxReconnectWait = 2 * time.Minute
+	// maxGrace limits how much later than MaxRenewalAge a lease renewal may arrive while many agents are reconnecting.
 	maxGrace = 10 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
-	// AnswerTTL is how long a witness's confirmation of a loss is reused while failover is frozen. All witness reports expire
-	// after 1.5 × AnswerTTL.
+	// AnswerTTL applies while failover is frozen: a witness that could not reach a node is not asked again for this long.
+	// Independently, every witness report expires after 1.5 × AnswerTTL.
 	AnswerTTL = 10 * time.Second
-	// breakerWindow is the period over which the circuit breaker counts lost nodes.
+	// breakerWindow is the period over which lost nodes are counted to decide whether to freeze failover.
 	breakerWindow = time.Minute
-	// If a node is lost flapCount times within flapWindow, it gets a penalty: it becomes the last choice for new pods. The first
-	// penalty lasts for minFlapPenalty. Each further loss doubles this duration, up to maxFlapPenalty.
-	flapCount      = 3
-	flapWindow     = 10 * time.Minute
+	// flapCount is the number of losses within flapWindow that make a node flapping. Such a node is the last choice for new pods.
+	flapCount = 3
+	// flapWindow is the period over which the losses of a node count toward flapCount.
+	flapWindow = 10 * time.Minute
+	// minFlapPenalty is how long a node counts as flapping after it is Ready again. Each further loss doubles this time.
 	minFlapPenalty = 2 * time.Minute
+	// maxFlapPenalty limits how long a node counts as flapping after it is Ready again.
 	maxFlapPenalty = 30 * time.Minute
 )
 
-// Input is the state of the fleet at one moment. Points in time are readings of a monotonic clock.
+// Input is the state of all nodes at one moment. In this package, a point in time is a time.Duration on a monotonic clock.
 type Input struct {
 	Now time.Duration
 	// Wall is the wall-clock time at Now. It is used only for display.
 	Wall time.Time
-	// LoopLag is the delay between the planned start and the actual start of this pass of the leader loop.
+	// LoopLag is how late the current iteration of the leader loop has started.
 	LoopLag time.Duration
-	// AgentGrace is how long pods stay on a node whose agent is down. LeaseTTL is the duration of node leases.
-	AgentGrace, LeaseTTL time.Duration
-	Nodes                []Signals
+	// AgentGrace is how long pods stay on a node whose agent is down.
+	AgentGrace time.Duration
+	// LeaseTTL is the duration of node leases.
+	LeaseTTL time.Duration
+	Nodes    []Signals
 	// FreePods is the number of additional pods that the Ready nodes can run.
 	FreePods int
 
-	// connected counts the nodes that have a session. observeFleet sets this field and the following ones.
+	// connected counts the nodes that have a session. Tracker.observeFleet sets all unexported fields.
 	connected int
-	// machines is the number of remote nodes, not counting nodes that were lost long ago.
-	//
-	// reachable is the number of these nodes that respond. A response is either a timely lease renewal, or a report from the
-	// machine that its agent is not running.
-	machines, reachable int
-	// isolatedAt and lastReconnect are copied from the Tracker.
-	isolatedAt    time.Duration
+	// machines is the number of nodes that are not on the coordinator's machine. Nodes that were lost long ago do not count.
+	machines int
+	// reachable is the number of remote nodes that renew their lease on time, or whose machine reports that the agent is not running.
+	reachable int
+	// isolatedAt is a copy of Tracker.isolatedAt.
+	isolatedAt time.Duration
+	// lastReconnect is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
 }
 
@@ -96,39 +103,39 @@ type Plan struct {
 	Evacuate map[string]string
 	// Flapping contains the nodes that were lost repeatedly and are now the last choice for placement.
 	Flapping map[string]bool
-	// Frozen explains why the circuit breaker has frozen failover. It is empty if failover is not frozen.
+	// Frozen is the reason why failover is frozen, or "" if it is not.
 	Frozen string
-	// Reconnected is true if the coordinator was isolated and has just reached a node again.
+	// Reconnected is true if the coordinator was cut off from most nodes and has just reached one of them again.
 	Reconnected bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
-	// Recheck is the latest time at which to call Decide again.
+	// Recheck is the latest time at which to call Decide again, on the clock of Input.Now.
 	Recheck time.Duration
 }
 
-// Tracker keeps the state between calls of Decide during one leadership term. The zero value is ready to use. It is not safe for
-// concurrent use.
+// Tracker decides the verdicts of nodes, and keeps state between calls of Decide. Each new leader starts with the zero value. A
+// Tracker is not safe for concurrent use.
 type Tracker struct {
 	nodes   map[string]*node
 	started bool
-	// isolatedAt is the last time that the coordinator was cut off from most nodes. Initially, it is the start of the leadership
-	// term. A node's silence before this time may be the coordinator's fault.
+	// isolatedAt is the last monotonic time at which the coordinator was paused or cut off from most nodes. Initially, it is the
+	// time of the first Decide. A node's silence before this time may be the coordinator's fault.
 	isolatedAt time.Duration
 	isolated   bool
-	// lastReconnect is the last time at which a node reconnected after a leader change or a network outage.
+	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
 	frozen        string
-	// frozenFor contains the lost nodes that caused failover to freeze. readyAtFreeze is the number of nodes that were Ready
-	// before these nodes were lost.
-	frozenFor     map[string]bool
+	// frozenFor contains the lost nodes that caused failover to freeze.
+	frozenFor map[string]bool
+	// readyAtFreeze is the number of nodes that were Ready before the losses that froze failover.
 	readyAtFreeze int
-	// resumedUntil is the end of the period after Resume in which failover cannot freeze. Nodes that are lost before this time
-	// never count toward a freeze.
+	// resumedUntil is the monotonic time until which failover cannot freeze, because a user has resumed it. Nodes that are lost
+	// before this time never count toward a freeze.
 	resumedUntil time.Duration
 }
 
-// Timing returns three points in time: when the node was last seen, when it stopped being Ready, and when it got its current
-// verdict. ok is false if the node is Ready or unknown.
+// Timing returns when the node was last seen, when it stopped being Ready, and when it got its current verdict. The times are on
+// the clock of Input.Now. ok is false if the node is Ready or unknown.
 func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration, ok bool) {
 	n := t.nodes[name]
 	if n == nil || n.verdict == spec.VerdictReady {

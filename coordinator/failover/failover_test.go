@@ -20,7 +20,7 @@ const (
 	grace = 10 * sec
 )
 
-// fleet drives a Tracker. It keeps the signals between calls of Decide and applies the status writes of each plan.
+// fleet simulates the nodes and the store for a Tracker. After each Decide, it copies Plan.Status to the Stored fields of the nodes.
 type fleet struct {
 	Tracker
 	now    time.Duration
@@ -86,8 +86,8 @@ func (f *fleet) runFor(d time.Duration) Plan {
 	return f.plan
 }
 
-// cut disconnects a node and sets the result of its guard check to g. For each of the given zones, it adds a witness that cannot
-// reach the node.
+// cut disconnects a node and sets the result of its guard check to g. Each further argument is the zone of one witness that
+// cannot reach the node.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
 	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
@@ -241,7 +241,7 @@ func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)
 	f.runFor(NotReadyAfter + 100*ms)
-	f.node("n1").StoredNotReady = false // the write has failed
+	f.node("n1").StoredNotReady = false // simulate a failed write to the store
 	if f.tick(100 * ms); !f.node("n1").StoredNotReady {
 		t.Error("the failed write is not retried")
 	}
@@ -255,7 +255,7 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	if s.StoredCause == "" {
 		t.Fatal("no warning for a Ready node that gossip reports as dead")
 	}
-	s.StoredCause = "" // the write has failed
+	s.StoredCause = "" // simulate a failed write to the store
 	if f.tick(100 * ms); s.StoredCause == "" {
 		t.Error("the failed write is not retried")
 	}
@@ -267,7 +267,7 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
 	f.runFor(MaxRenewalAge + 500*ms)
-	s.StoredCause = "session down" // the cause from before the guard responded
+	s.StoredCause = "session down" // simulate an outdated stored cause, from before the guard responded
 	if f.tick(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
 	}
@@ -333,7 +333,7 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes, back int
 		every       time.Duration
-		unreachable time.Duration // time from the restart until the node is Unreachable, or 0 for never
+		unreachable time.Duration // time from the restart until the first node is Unreachable, or 0 for never
 	}{
 		"all reconnect one by one":                 {7, 7, 4 * sec, 0},
 		"all but one reconnect":                    {11, 10, 800 * ms, 8*sec + reconnectWait},
@@ -385,7 +385,7 @@ func TestReconnectWaitGrowsWithFleetSize(t *testing.T) {
 func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes    int
-		expected bool // if true, another node reconnects in each pass
+		expected bool // if true, another node reconnects before each call of Decide
 		member   string
 		timeout  time.Duration
 	}{
@@ -425,7 +425,7 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes  int
 		member string
-		after  time.Duration // time since the restart
+		after  time.Duration // expected time from the coordinator's restart until n1 stops being Ready
 	}{
 		"large fleet":    {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
 		"small fleet":    {20, "alive", MaxRenewalAge},
@@ -576,14 +576,14 @@ func TestCircuitBreaker(t *testing.T) {
 		{3, 1, 3, false, true, false},
 		{3, 3, 2, true, false, false},
 		{3, 3, 3, false, true, false},
-		{6, 1, 2, false, false, false}, // a mass loss needs more than two nodes
+		{6, 1, 2, false, false, false}, // the loss of only two nodes does not freeze failover
 		{6, 1, 3, true, false, true},
 		{6, 1, 3, false, true, false},
-		{6, 3, 2, true, false, false}, // a zone without power
+		{6, 3, 2, true, false, false}, // two confirmed losses in a cluster with three zones
 		{6, 3, 3, true, false, true},
 		{6, 3, 4, true, true, false}, // the coordinator reaches fewer than half of the nodes
 		{6, 1, 6, false, true, false},
-		{9, 3, 3, false, false, false}, // a mass loss needs more than a third of the nodes
+		{9, 3, 3, false, false, false}, // the loss of only a third of the nodes does not freeze failover
 		{9, 3, 4, true, false, true},
 		{9, 3, 4, false, true, false},
 		{9, 1, 4, true, false, true},
@@ -837,9 +837,10 @@ func TestWitnessReportsExpire(t *testing.T) {
 func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
-		name         string
-		silent, mute int // how many witnesses confirm the loss (silent), and how many never respond (mute)
-		thaws        bool
+		name   string
+		silent int // number of nodes that confirm the loss when asked
+		mute   int // number of nodes that never answer when asked
+		thaws  bool
 	}{
 		{"a rack is cut off with the coordinator", 20, 0, false},
 		{"a third is cut off with the coordinator", 63, 0, false},
@@ -980,7 +981,7 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	})
 }
 
-// A machine that no member can reach is evacuated within 2.5 s, unless failover is frozen.
+// The pods of a dead machine may move within 2.5 s, if neither the leader nor any witness can reach it.
 func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 9).Draw(t, "nodes")

@@ -15,13 +15,13 @@ import (
 //
 //   - after a mass loss that leaves fewer than half of the nodes Ready,
 //   - after a mass loss that witnesses have not confirmed, and
-//   - while the coordinator is isolated and pods are on nodes that it cannot reach.
+//   - while the coordinator reaches fewer than half of the other machines, and the unreachable ones have pods.
 //
 // Failover stays frozen until enough nodes return, the loss is confirmed, or a user resumes it. Neither time nor a leader change ends it.
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	recentlyReady, readyNow := 0, 0
 	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
-	hasPods, waiting := false, false // whether there are pods on lost nodes and on unreachable nodes, respectively
+	hasPods, waiting := false, false // hasPods: a recently lost node has pods; waiting: an Unreachable node has pods
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
@@ -49,7 +49,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			switch s := &in.Nodes[i]; {
 			case !recent[s.Node]:
 			case t.confirmed(s, in):
-				p.Check[s.Node] = min(p.Check[s.Node], 1) // ask at most one witness, so that the others can check unconfirmed losses
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // already confirmed, so leave the witnesses free to check other nodes
 			default:
 				confirmed = false
 				p.Check[s.Node] = max(p.Check[s.Node], min(readyNow, maxWitnesses))
@@ -92,25 +92,26 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// countsAsRecent reports whether the circuit breaker counts a lost node. It counts nodes that were lost recently, and nodes that
-// caused the current freeze.
+// countsAsRecent reports whether a lost node counts toward freezing failover. It does if it caused the current freeze, or was
+// lost within breakerWindow and after t.resumedUntil.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// confirmed is like Tracker.corroborated, but a true result stays true until a witness reaches the node. Otherwise, the result
-// could change only because different witnesses were asked.
+// confirmed reports whether the loss of a node is confirmed. Once Tracker.corroborated has returned true, the loss stays
+// confirmed until a witness reaches the node. Asking different witnesses therefore does not undo a confirmation by chance.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
 }
 
-// corroborated reports whether the loss of a node is confirmed, either by the node's own machine or by a quorum of witnesses.
+// corroborated reports whether the loss of a node is confirmed. Either its machine must respond at the guard's port, or a quorum
+// of witnesses must fail to reach it.
 //
-// The quorum is half of the Ready nodes in other zones. If there is no other zone, it is half of all Ready nodes. In a large
-// fleet, only a sample of the nodes is asked. The quorum is then half of maxWitnesses or half of the received reports, whichever
-// is more.
+// The quorum is half of the Ready nodes in other zones. If there are none, it is half of all Ready nodes. In a large cluster,
+// only a sample of the nodes is asked. The quorum is then half of maxWitnesses or half of the received reports, whichever is
+// more.
 func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
@@ -118,7 +119,7 @@ func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	others, all := 0, 0
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		// Nodes on the coordinator's machine cannot confirm a remote loss, because they share the coordinator's network faults.
+		// Nodes on the coordinator's machine share its network faults, so they cannot confirm the loss of another machine.
 		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local {
 			continue
 		}

@@ -16,14 +16,25 @@ type Move struct {
 	UID      string
 	From, To string
 	Epoch    int64
-	// Wall is the wall-clock time at which the old node was last seen.
+	// Wall is the wall-clock time at which the move began. For a lost node, that is when the node was last seen.
 	Wall time.Time
-	// These fields are the boundaries of the phases on the leader's clock. Each is zero until it is reached.
-	//   - LastSeen, Suspected, Judged: the old node was last seen, stopped being Ready, and was declared lost.
-	//   - Fenced: the old instance was certainly dead.
-	//   - Bound, Delivered: the new binding was written, and was sent to the agent.
-	//   - Running, Ready: the containers were running, and the pod was ready.
-	LastSeen, Suspected, Judged, Fenced, Bound, Delivered, Running, Ready time.Duration
+	// LastSeen is when the old node was last seen. This time and the following ones are on the leader's monotonic clock. Each is
+	// zero if it is unknown or not reached yet.
+	LastSeen time.Duration
+	// Suspected is when the old node stopped being Ready.
+	Suspected time.Duration
+	// Judged is when the old node was declared Lost. If the agent was asked to stop the pod instead, it equals Fenced.
+	Judged time.Duration
+	// Fenced is when the old instance was certainly dead. Fast pods do not wait for that, so for them it equals Judged.
+	Fenced time.Duration
+	// Bound is when the new binding was written.
+	Bound time.Duration
+	// Delivered is when the pod was sent to the new node's agent.
+	Delivered time.Duration
+	// Running is when all containers were running on the new node.
+	Running time.Duration
+	// Ready is when the pod was ready on the new node.
+	Ready time.Duration
 }
 
 // Record returns the move in its stored form. A phase with an unknown start or end has the duration -1.
@@ -53,8 +64,9 @@ type Span struct {
 	Reached bool
 }
 
-// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. The arguments are the end time of
-// the move, on the leader's clock and on the wall clock. If the pod never became ready, the last span ends at that time.
+// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. now and wall are the current
+// time, on the leader's monotonic clock and on the wall clock. If the pod never became ready, its unfinished phase ends at that
+// time.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}
@@ -78,7 +90,8 @@ func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	return spans
 }
 
-// Observe updates the move from the pod's reported status and reports whether a phase has ended. It ignores statuses of other bindings.
+// Observe updates m.Running and m.Ready from the pod's status, and reports whether either has changed. It ignores a status with a
+// different UID or epoch.
 func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
 	if reported == nil || reported.Epoch != m.Epoch || reported.UID != m.UID {
 		return false

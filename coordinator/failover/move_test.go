@@ -12,7 +12,7 @@ import (
 
 var wall = time.Unix(1_800_000_000, 0)
 
-// readyStatus returns the report of a ready pod at epoch 7.
+// readyStatus returns the status of a ready pod at epoch 7.
 func readyStatus() *spec.ReportedStatus {
 	return &spec.ReportedStatus{UID: "u", Epoch: 7, Status: spec.PodStatus{
 		Phase:      spec.PhaseRunning,

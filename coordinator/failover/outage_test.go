@@ -19,7 +19,7 @@ const lease, margin = 10 * sec, 2 * sec
 // reach each other.
 type network struct {
 	*fleet
-	// random returns a duration between 0 and its argument, in steps of 100 ms.
+	// random returns a duration between 0 and limit, in steps of 100 ms.
 	random func(limit time.Duration) time.Duration
 	paths  []path
 	began  time.Duration // when the coordinator started
@@ -29,12 +29,14 @@ type network struct {
 type path struct {
 	tcp, udp, guard bool // whether the session, gossip and guard checks get through
 	dead            bool // the node has failed permanently
-	// These are the times at which the coordinator notices the broken session, and at which the agent reconnects.
-	breaks, back time.Duration
-	missed       time.Duration // when this node became silent while most other nodes were reachable
-	// gossip is the time of the next change to the node's gossip state.
+	// breaks is the simulated time at which the coordinator notices the broken session.
+	breaks time.Duration
+	// back is the simulated time at which the agent reconnects.
+	back   time.Duration
+	missed time.Duration // when this node became silent while most other nodes were reachable
+	// gossip is the simulated time of the next change to the node's gossip state.
 	gossip time.Duration
-	// tested is the time at which the current guard check completes.
+	// tested is the simulated time at which the current guard check completes.
 	tested time.Duration
 	// found is the result of the current guard check.
 	found GuardResult
@@ -174,7 +176,8 @@ func (w *network) checkNode(i int, now time.Duration) {
 	}
 }
 
-// outage cuts the coordinator off from some nodes, and lets them come back one by one.
+// outage simulates a random outage. It suspends or restarts the coordinator, or cuts it off from some nodes for a while. It calls
+// check after each step.
 func (w *network) outage(t *rapid.T, check func()) {
 	tcp, udp, guard := false, false, false
 	switch rapid.SampledFrom([]string{"all", "all", "gossip", "tcp", "sessions", "suspended", "restarted"}).Draw(t, "kind of outage") {

@@ -29,7 +29,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 	}
 	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
-	// Treat a long pause of the coordinator like isolation. In both cases, healthy nodes cannot renew their leases.
+	// Treat a long pause of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
 	if t.isolated || in.LoopLag > MaxRenewalAge {
 		t.isolatedAt = in.Now
 	}
@@ -45,7 +45,8 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	return reconnected
 }
 
-// observeNode records the signals of one node. A delay of the leader loop does not count as silence of the node.
+// observeNode updates the Tracker's state for one node from s, and returns that state. A delay of the leader loop does not count
+// as silence of the node.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
@@ -55,7 +56,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.lastReady = in.Now // treat the node as recently Ready, so that the circuit breaker counts it
+			n.lastReady = in.Now // treat the node as recently Ready, so that its loss counts toward freezing failover
 		}
 		if s.StoredFrozen {
 			if t.frozenFor == nil {
@@ -76,7 +77,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	return n
 }
 
-// awaitReconnect gives the node time to reconnect, as a new leader would. An Unreachable node is treated as Ready during this time.
+// awaitReconnect gives the node time to reconnect after the coordinator's network has recovered. An Unreachable node is treated
+// as Ready during this time.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
@@ -95,8 +97,8 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting reports whether more nodes are expected to reconnect. It returns false once the last reconnect is older than
-// the given duration, or the total wait reaches maxReconnectWait.
+// othersReconnecting reports whether more nodes are expected to reconnect. That ends when no node has reconnected for the given
+// duration, or maxReconnectWait after n.waitStart.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

@@ -31,11 +31,11 @@ func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 // Witness is the report of a gossip member that has checked a node for the leader.
 type Witness struct {
 	Member, Domain string
-	// Guard is the result of the witness's attempt to contact the node's guard. AgentAnswered is true if the node's agent
-	// answered a gossip ping.
-	Guard         GuardResult
+	// Guard is the result of the witness's attempt to contact the node's guard.
+	Guard GuardResult
+	// AgentAnswered is true if the node's agent answered the witness's gossip ping.
 	AgentAnswered bool
-	// At is the time at which the report arrived.
+	// At is when the report arrived, on the clock of Input.Now.
 	At time.Duration
 }
 
@@ -54,10 +54,11 @@ type Signals struct {
 	Node, Domain string
 	// Local is true if the node runs on the coordinator's machine. If such a node stops responding, the cause cannot be a network fault.
 	Local bool
-	// Connected is true while the node has a session. LastSeen is the time of the node's last lease renewal. It is zero if the
-	// node has not renewed since the coordinator started.
+	// Connected is true while the node has a session.
 	Connected bool
-	LastSeen  time.Duration
+	// LastSeen is when the node last renewed its lease, on the clock of Input.Now. It is zero if the node has not renewed since
+	// the coordinator started.
+	LastSeen time.Duration
 	// RestartGrace is the time that the agent has left to finish a planned restart. The agent announces the expected downtime
 	// before it stops.
 	RestartGrace time.Duration
@@ -65,7 +66,7 @@ type Signals struct {
 	Member string
 	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to GuardUnknown when the node is Ready.
 	Guard GuardResult
-	// Witnesses contains the latest report of each member since the node was last Ready.
+	// Witnesses contains the latest report of each witness since the node was last Ready.
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
 	Responded int
@@ -74,11 +75,15 @@ type Signals struct {
 	HasPods bool
 	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool
-	// These fields are a copy of the node's status in the store. They are used to decide whether the status must be written. They
-	// also let a new leader continue from the state of the previous leader.
-	Stored                       spec.Verdict
-	StoredCause                  string
-	StoredNotReady, StoredFrozen bool
+	// Stored is the node's verdict in the store. Decide uses the Stored fields to see whether it must write the status. A new
+	// leader also starts from them.
+	Stored spec.Verdict
+	// StoredCause is NodeStatus.Cause in the store.
+	StoredCause string
+	// StoredNotReady is NodeStatus.PodsNotReady in the store.
+	StoredNotReady bool
+	// StoredFrozen is NodeStatus.Frozen in the store.
+	StoredFrozen bool
 }
 
 // OnTime reports whether the node is connected and has renewed its lease recently. Such a node is always Ready.

@@ -12,15 +12,15 @@ import (
 const (
 	causeDown = "session down"
 	causeLate = "renewals late"
-	// A node is cut off if its agent is known to be running, but its renewals do not reach the coordinator.
+	// "Cut off" means that a check has reached the node, but its lease renewals do not reach the coordinator.
 	causeDownCutOff = "session down, cut off from us"
 	causeLateCutOff = "renewals late, cut off from us"
 )
 
 func isCutOff(cause string) bool { return cause == causeDownCutOff || cause == causeLateCutOff }
 
-// Silent reports whether a node became unreachable without closing its session. This suggests a power or network failure, because
-// an agent that merely restarts would close its session.
+// Silent reports whether a node has stopped responding without closing its session. This suggests a power or network failure,
+// because an agent that merely restarts would close its session. It is false if a check has reached the node's guard or agent.
 func Silent(s *spec.NodeStatus) bool {
 	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
 }
@@ -31,28 +31,28 @@ type node struct {
 	since   time.Duration
 	// wall is the wall-clock time at which the verdict last changed.
 	wall     time.Time
-	lastSeen time.Duration // adjusted so that delays of the leader loop do not count as silence
+	lastSeen time.Duration // monotonic time of the last renewal, moved forward by delays of the leader loop
 	cause    string
 	notReady bool
 	member   string
-	// inherited is true if the verdict was made by the previous leader, or before an outage. Pods are never moved because of such
-	// a verdict.
+	// inherited is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
+	// never moved because of such a verdict.
 	inherited bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last time that a check found the agent running but not renewing its lease.
+	// lastSeenRunning is the last monotonic time at which a check found the agent running but not renewing its lease.
 	lastSeenRunning time.Duration
 	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
-	// unreachableSince is the time at which the node stopped being Ready.
+	// unreachableSince is the monotonic time at which the node stopped being Ready.
 	unreachableSince time.Duration
 	losses           []time.Duration // times of the node's losses within flapWindow; a loss counts only if the node had pods
 	counted          bool            // true if the current outage was already added to n.losses
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
-	lastReady        time.Duration // negative if the node was never Ready
-	confirmed        bool          // true after the loss is confirmed, until a witness reaches the node
+	lastReady        time.Duration // last monotonic time at which the node counted as Ready; -1 if this leader knows none
+	confirmed        bool          // true once the node's loss is confirmed; see Tracker.confirmed
 }
 
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
@@ -89,7 +89,7 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 }
 
 // judgeAbsent returns the verdict for a node that does not renew its lease. The verdict is based on the node's guard, the
-// witnesses and the lease. If there is no new information, it returns the previous verdict and false.
+// witnesses and the lease. known is false if the node only stays Lost or AgentDown because there is no new information.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	why, whyCutOff := causeDown, causeDownCutOff
 	if s.Connected {
@@ -133,14 +133,13 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite reports whether a change of a node's cause must be stored, even if the verdict is the same. To save writes,
-// only two changes are stored: a different warning on a Ready node, and a different result of isCutOff.
+// causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. To save writes, that
+// is so only if the node is Ready, or if the result of isCutOff has changed.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
 }
 
-// setVerdict records a verdict and reports whether it has changed. It also updates the penalty that a node gets for being lost
-// repeatedly.
+// setVerdict records a verdict and reports whether it has changed. It also counts the node's losses, for Plan.Flapping.
 func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
 		n.lastReady = in.Now

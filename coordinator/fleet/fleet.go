@@ -16,7 +16,7 @@ import (
 )
 
 // PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. The order
-// matters, because each record is checked against the preceding records (see join).
+// matters: join must read a pod's binding before its stop request.
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
 // NodeFamilies lists the store families whose records make up a Node.
@@ -28,17 +28,18 @@ func IsPodRecord(k store.Key) bool { return slices.Contains(PodFamilies, k.Famil
 // Pod combines all stored records of a pod.
 type Pod struct {
 	*spec.Pod
-	// PodRevision is the revision of the pod's own record.
+	// PodRevision is the revision of the record that holds the pod's spec.
 	PodRevision int64
-	// Binding is nil if the pod is not bound to a node. Epoch is the binding's revision.
+	// Binding is nil if the pod is not bound to a node.
 	Binding *spec.Binding
-	Epoch   int64
+	// Epoch is the binding's revision, or 0 if there is no binding.
+	Epoch int64
 	// Stop is set if the leader has told the agent to stop the pod on its current node.
 	Stop *spec.Stop
 	// Reported is the last status from an agent, or nil. It may belong to an earlier epoch; see Current.
 	Reported         *spec.ReportedStatus
 	ReportedRevision int64
-	// Revision is the highest revision of all the records.
+	// Revision is the highest revision of all the pod's records.
 	Revision int64
 }
 
@@ -118,9 +119,14 @@ type Node struct {
 	Lease  *spec.NodeLease
 	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// The first three fields are the revisions of the User, Info and Lease records, or 0 if a record is missing. Revision is the
-	// highest revision of all the node's records.
-	UserRevision, InfoRevision, LeaseRevision, Revision int64
+	// UserRevision is the revision of the User record, or 0 if it is missing.
+	UserRevision int64
+	// InfoRevision is the revision of the Info record, or 0 if it is missing.
+	InfoRevision int64
+	// LeaseRevision is the revision of the Lease record, or 0 if it is missing.
+	LeaseRevision int64
+	// Revision is the highest revision of all the node's records.
+	Revision int64
 }
 
 // Meta returns the node's metadata. Labels that the user has set override those from the agent.

@@ -13,14 +13,17 @@ import (
 // Index contains all pods and nodes, each combined from its records in the store. It is updated incrementally, and Update
 // modifies its pods and nodes in place. The zero value is an empty index. An Index is not safe for concurrent use.
 type Index struct {
-	// View is the view that was last passed to Update.
+	// View is the snapshot of the store that was last passed to Update.
 	View *store.View
-	// Pods is sorted by namespace and name, and Nodes by name.
-	Pods  []*Pod
+	// Pods is sorted by namespace and name.
+	Pods []*Pod
+	// Nodes is sorted by name.
 	Nodes []*Node
-	// ByNode groups the pods by node name, and ByOwner by the UID of their owner.
-	ByNode, ByOwner map[string][]*Pod
-	// OldBindings contains bindings that were replaced although their processes may still be running. It is keyed by pod name.
+	// ByNode groups the bound pods by node name.
+	ByNode map[string][]*Pod
+	// ByOwner groups the pods by the UID of their owner.
+	ByOwner map[string][]*Pod
+	// OldBindings contains bindings that have ended, although their processes may still be running. It is keyed by pod name.
 	OldBindings map[spec.ObjectName][]OldBinding
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
@@ -33,7 +36,7 @@ type Index struct {
 	oldByOwner map[string]map[store.Key]OldBinding
 }
 
-// Update advances the index to v and reports whether a record of any pod or node has changed. v must not be older than s.View.
+// Update brings the index up to date with v, and reports whether any pod or node has changed. v must not be older than s.View.
 func (s *Index) Update(v *store.View) (changed bool) {
 	if s.View == nil {
 		*s = Index{
@@ -44,7 +47,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		list = list[:1] // the index is empty, so store.Pods alone provides all names
+		list = list[:1] // every pod is new to the index, so store.Pods alone provides all names
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
@@ -102,8 +105,8 @@ func (s *Index) markDirty(p *Pod) {
 	}
 }
 
-// Unsettled returns the pods that may need action from the leader, sorted by name. These are the pods that are unbound, being
-// deleted, stopped, or on one of the given nodes. The result may also include other pods.
+// Unsettled returns the pods that may need action from the leader, sorted by name. These pods are unbound, being deleted,
+// stopped, or on a node that is being evacuated. The result may also include other pods.
 func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
 	n := len(s.unsettled)
 	for node := range evacuating {
@@ -207,8 +210,8 @@ func byName(a, b spec.ObjectName) int {
 	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 }
 
-// slabSize is the number of new entries that share one allocation. Sharing makes scans over all entries faster. The number is
-// small, because a single remaining entry keeps the whole allocation in memory.
+// slabSize is the maximum number of pods or nodes that share one memory allocation. Sharing makes scans of the index faster. The
+// number is small, because a single remaining object keeps the whole allocation in memory.
 const slabSize = 64
 
 // merge updates a list of entries and returns the new list. It looks up each changed name, and then adds, updates or removes the

@@ -11,8 +11,8 @@ import (
 
 // StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves automatically.
 //
-// A pod on a lost node stops by itself only if it was bound with the failover class "fenced". With any other class, a move could
-// create a second instance. If the user has changed the pod's class since it was bound, the new class applies immediately.
+// The pod's current failover class decides whether it may move. However, the old instance stops by itself only if the pod was
+// fenced when it was bound. A pod that became fenced later therefore also needs consent.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
@@ -66,8 +66,9 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings that p must wait for before it can be bound. Only fenced pods wait. They wait for old
-// bindings with the same pod name. In a Deployment with the Recreate strategy, they wait for the old bindings of all its pods.
+// BlockingBindings returns the old bindings whose processes must stop before p can be bound. Only fenced pods wait. They wait for
+// old bindings with the same pod name. In a Deployment with the Recreate strategy, they wait for the old bindings of all its
+// pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil

@@ -15,8 +15,7 @@ func (p *Pod) Started() bool {
 	return h != nil && h.Status.Started()
 }
 
-// BoundToOther reports whether the pod was bound to an agent other than the given agent. An agent is identified by the ID of its
-// data directory.
+// BoundToOther reports whether the pod was bound to a different agent. The argument identifies an agent by the ID of its data directory.
 func (p *Pod) BoundToOther(instance string) bool {
 	return p.Binding != nil && p.Binding.Instance != "" && p.Binding.Instance != instance
 }

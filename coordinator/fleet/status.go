@@ -85,7 +85,7 @@ func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.
 	return s
 }
 
-// pendingStatus returns the status of a pod before its agent's first report. It keeps the restart counts of earlier bindings.
+// pendingStatus returns the status of a pod that has no report for its current binding. It keeps the restart counts of earlier bindings.
 func (p *Pod) pendingStatus() spec.PodStatus {
 	scheduled := spec.Condition{
 		Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime,

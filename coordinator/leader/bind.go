@@ -107,7 +107,7 @@ func (t *termState) pace(now time.Duration, v *store.View, candidates []candidat
 	return max(0, t.plan.MovesPerSecond-len(t.recentMoves))
 }
 
-// choice is a pod together with the node that was chosen for it. The move field is nil if this is the pod's first binding.
+// choice is a pod together with the node that was chosen for it. The move field is nil unless the pod is moving from another node.
 type choice struct {
 	candidate
 	to string
@@ -119,8 +119,8 @@ type choice struct {
 }
 
 // txn returns the transaction that writes the new binding. The transaction requires that the pod, its old binding and the new
-// node's info are unchanged. It therefore fails if the new node was deleted. For a fenced pod, c.extraTxn also requires that the
-// old node's lease is still sealed.
+// node's info are unchanged. It therefore fails if the new node was deleted. If a fenced pod leaves a lost node, c.extraTxn also
+// requires that this node's lease is still sealed.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}

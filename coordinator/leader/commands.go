@@ -11,11 +11,12 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ErrNoOtherNode means that a bare pod was not evicted because it fits on no other node.
+// ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in extraTxn become part
-// of the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
+// Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
+// extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits
+// elsewhere.
 func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) error {
 	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), extraTxn))
 	if err != nil {
@@ -124,7 +125,7 @@ func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, whic
 // Forget makes the name of a deleted pod available again, even though the pod's processes may still be running on a lost node. If
 // the node is not lost, Forget does nothing and the agent stops the pod as usual.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
-	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have removed the pod already
+	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the leader may have just removed the pod
 		return err
 	}
 	v := l.deps.Cache.View()

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deploymentMemo lets the leader skip a Deployment that has not changed since it was last reconciled. The memo is valid until the
-// Deployment's inputs or pods change, or until the next check is due.
+// deploymentMemo lets the leader skip a Deployment that has not changed since it was last reconciled. It is valid until the
+// Deployment or its pods change, or until the next check is due.
 type deploymentMemo struct {
 	seen deploymentInputs
 	due  time.Duration
@@ -61,7 +61,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 		failed := t.failed
 		t.failed = false
 		due := t.reconcileDeployment(now, v, rec, &d, st, stRevision, in)
-		if t.failed { // retry in the next pass
+		if t.failed { // retry in the next reconciliation
 			delete(t.deployments, d.UID)
 		} else {
 			t.deployments[d.UID] = deploymentMemo{seen, due}
@@ -118,7 +118,7 @@ func (t *termState) reconcileDeployment(
 		return due
 	}
 	if !t.writeHistory(v, d, unchanged, out) {
-		return due // do not create pods for a revision that is not stored
+		return due // do not create pods until their template is stored in the rollout history
 	}
 	var txns []store.Txn
 	for _, p := range out.Create {
@@ -140,12 +140,13 @@ func (t *termState) reconcileDeployment(
 	return due
 }
 
-// revisionKey returns the key of the Deployment's revision with the given template hash.
+// revisionKey returns the store key of the template with the given hash in the Deployment's rollout history.
 func revisionKey(d *spec.Deployment, hash string) store.Key {
 	return store.Key{Family: store.DeployRevisions, Namespace: d.Namespace, Name: d.Name + "@" + hash}
 }
 
-// writeHistory adds and prunes the revisions of a Deployment. It returns false if the new revision could not be written.
+// writeHistory adds a new template to a Deployment's rollout history, and removes old ones. It returns false if the new template
+// could not be written.
 func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []store.Cond, out workload.Decision) bool {
 	if rec := out.Record; rec != nil {
 		key := revisionKey(d, rec.Hash)

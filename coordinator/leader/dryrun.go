@@ -20,7 +20,7 @@ type dryRunner struct {
 	until       time.Duration
 }
 
-// feasibilityTTLFactor determines how long a Feasibility is cached: the time that it took to build is multiplied by this factor.
+// feasibilityTTLFactor determines how long a placement.Feasibility is cached, as a multiple of the time that it took to build.
 // Rebuilding therefore uses at most 10% of a CPU.
 const feasibilityTTLFactor = 10
 

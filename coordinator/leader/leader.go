@@ -34,16 +34,19 @@ import (
 )
 
 const (
-	// minPause is the minimum delay between a change in the store and the next pass of the loop. The delay lets one pass handle
-	// many changes. The loop also waits at least as long as the previous pass took, so it uses at most half of a CPU.
+	// minPause is the minimum delay between a change in the store and the next iteration of the leader loop. The delay lets one
+	// iteration handle many changes. The loop also waits as long as the previous iteration took, so it uses at most half of a
+	// CPU.
 	minPause = 20 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.
 	maxConcurrentWrites = 64
-	// checksPerSecond and checkBurst limit the rate at which nodes are checked. A limit is needed because a new leader checks all
-	// nodes while it is also busy with their reconnects.
-	checksPerSecond, checkBurst = 1000, 500
+	// checksPerSecond limits the rate at which silent nodes are checked. A limit is needed because a new leader checks all nodes
+	// while it is also busy with their reconnects.
+	checksPerSecond = 1000
+	// checkBurst is the number of node checks that may start at once.
+	checkBurst = 500
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
 	// maxFailoverRecords is the number of failover records kept in the store.
@@ -65,9 +68,11 @@ type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failo
 // WitnessRequest describes a request to other gossip members (witnesses) to check whether they can reach a node.
 type WitnessRequest struct {
 	Node *fleet.Node
-	// Max is the number of witnesses to ask. Round is the sequence number of this check of the node. Each round selects different
-	// witnesses, because some may never respond.
-	Max, Round int
+	// Max is the number of witnesses to ask.
+	Max int
+	// Round varies the choice of witnesses, because some may never respond. It is normally 0, and increases over time while
+	// failover is frozen.
+	Round int
 	// Answered contains the witnesses whose last report is still valid. They are not asked again, but are counted as if they had
 	// responded.
 	Answered map[string]bool
@@ -80,8 +85,10 @@ type Events interface {
 
 // Config configures a Leader.
 type Config struct {
-	// AgentGrace is how long pods stay on a node whose agent is down. LeaseTTL is the duration of node leases.
-	AgentGrace, LeaseTTL time.Duration
+	// AgentGrace is how long pods stay on a node whose agent is down.
+	AgentGrace time.Duration
+	// LeaseTTL is the duration of node leases.
+	LeaseTTL time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. See package podnet.
 	PodCIDR netip.Prefix
 	// Now reads a monotonic clock. It must be the clock that Leases uses.
@@ -104,14 +111,14 @@ type Deps struct {
 	// IsLocal reports whether HOST:PORT is on this machine.
 	IsLocal func(address string) bool
 	Events  Events
-	// Wakeup lets other components trigger a pass. It may be nil.
+	// Wakeup lets other components wake the leader loop. It may be nil.
 	Wakeup Wakeup
-	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. The second
-	// result is false until the agents have reported. RestartsDeferred may be nil.
+	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. The answer is
+	// not known until the agents have reported. RestartsDeferred may be nil.
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
-	// Restored delays fenced pods after a restore from a snapshot. It may be nil.
+	// Restored tracks the waiting period after a restore from a snapshot, during which fenced pods are not bound. It may be nil.
 	Restored *restored.Recovery
 	Suffix   func() string
 	Log      *slog.Logger
@@ -134,12 +141,12 @@ const (
 	OutcomeReady = "ready"
 	// OutcomeSuperseded means that the pod was moved again or deleted before it became ready.
 	OutcomeSuperseded = "superseded"
-	// OutcomeLeadershipLost means that the term ended before the pod became ready.
+	// OutcomeLeadershipLost means that this coordinator stopped leading before the pod became ready.
 	OutcomeLeadershipLost = "unled"
 )
 
-// Leader runs the control loop. The same Leader is used for all terms of leadership. Its methods are safe for concurrent use,
-// even while this coordinator is not leading.
+// Leader runs the control loop. The same Leader is reused each time this coordinator is elected. Its methods are safe for
+// concurrent use, even while this coordinator is not leading.
 type Leader struct {
 	cfg    Config
 	deps   Deps
@@ -165,7 +172,7 @@ type avoided struct {
 	until time.Duration
 }
 
-// New returns a Leader. Pass its Run method to an elector.
+// New returns a Leader. Pass its Run method to election.Elector.Run.
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
@@ -174,13 +181,13 @@ func New(cfg Config, deps Deps) *Leader {
 	}
 }
 
-// Wakeup triggers a pass of the leader loop after a change that is not visible in the store.
+// Wakeup wakes the leader loop after a change that is not visible in the store.
 type Wakeup chan struct{}
 
 // NewWakeup returns a Wakeup for Deps.
 func NewWakeup() Wakeup { return make(Wakeup, 1) }
 
-// Notify requests a pass. It never blocks.
+// Notify wakes the leader loop. It never blocks.
 func (w Wakeup) Notify() { wake.Notify(w) }
 
 // Frozen returns why failover is frozen, or "" if it is not.
@@ -199,7 +206,7 @@ func (l *Leader) Delivered(_ string, epoch int64) {
 	}
 }
 
-// leadershipCond returns the condition that every write of the current term includes.
+// leadershipCond returns a transaction condition that holds only while this coordinator is still the leader.
 func (l *Leader) leadershipCond() (store.Cond, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -243,8 +250,8 @@ func (t *termState) commitAll(txns []store.Txn) []writeResult {
 	return all
 }
 
-// writeFailed reports whether err is non-nil. If so, it records that the current pass of the loop must be retried. It logs the
-// error, except for conflicts, which are expected.
+// writeFailed reports whether err is non-nil. If so, it records that the leader must reconcile again. It logs the error, except
+// for conflicts, which are expected.
 func (t *termState) writeFailed(err error, what string) bool {
 	if err == nil {
 		return false

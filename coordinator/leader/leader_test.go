@@ -35,11 +35,11 @@ type world struct {
 	passes atomic.Int64 // how often a Deployment was examined
 
 	mu    sync.Mutex
-	dead  map[string]time.Duration // when each dead node stopped renewing
+	dead  map[string]time.Duration // when each dead node stopped renewing its lease
 	guard map[string]failover.GuardResult
-	// witnesses lists the gossip members that report every node as silent. witnessAsked counts how often each witness was asked
-	// about each node.
-	witnesses    []string
+	// witnesses lists the gossip members that act as witnesses. They report every guard as silent.
+	witnesses []string
+	// witnessAsked counts how often each witness was asked about each node.
 	witnessAsked map[string]int
 	// hearing is the name of a witness that gets a response from the agent of every node.
 	hearing string
@@ -303,7 +303,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		if n := countPasses(time.Minute); n < 5 || n > 7 {
 			t.Errorf("%d passes per minute, want about 6", n)
 		}
-		time.Sleep(3 * time.Second) // continue at a time between two periodic passes
+		time.Sleep(3 * time.Second) // continue at a time between two periodic reconciliations
 		w.leader.wake.Notify()
 		if n := countPasses(100 * time.Millisecond); n != 1 {
 			t.Errorf("%d passes after a wakeup", n)

@@ -10,19 +10,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cidrAllocation is a pod CIDR that was allocated in this leadership term. The CIDR is reserved as soon as the leader first tries
-// to store it. This is necessary because a write with an unknown outcome may still be applied, and the cached view may be out of
-// date.
+// cidrAllocation is a pod CIDR that this leader has reserved for a node. The reservation begins before the CIDR is written to the
+// store. It prevents a second allocation of the CIDR while the write's outcome is unknown or the cache is out of date.
 type cidrAllocation struct {
 	cidr netip.Prefix
-	// revision is the revision of the stored record, or 0 until the write is confirmed.
+	// revision is the revision at which the CIDR was stored, or 0 until the write is confirmed.
 	revision int64
 }
 
 // allocatePodCIDRs gives a pod CIDR to each node that uses the pod network and has no CIDR yet.
 //
-// Every existing allocation is either in the view v or in t.podCIDRs. The view includes all writes of earlier leadership terms,
-// and the leaders of those terms can no longer write.
+// Every existing allocation is either in v or in t.podCIDRs. Earlier leaders can no longer write, and v includes all their writes.
 func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
@@ -33,8 +31,8 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		known[n.Name] = n
 	}
 	for name, g := range t.podCIDRs {
-		// Release the reservation once the view includes the write. Also release it if the node was deleted, because a pending
-		// write for a deleted node fails.
+		// Release the reservation once the cache contains the node's CIDR. Also release it if the node was deleted, because a
+		// pending write for a deleted node fails.
 		if known[name] == nil || known[name].Network != nil || g.revision != 0 && g.revision <= v.Revision() {
 			delete(t.podCIDRs, name)
 		}
@@ -67,7 +65,7 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// writePodCIDR stores an allocation, on the condition that the node info is unchanged and the node has no pod CIDR yet.
+// writePodCIDR stores a node's pod CIDR, on the condition that the node info is unchanged and the node has no pod CIDR yet.
 func (t *termState) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{

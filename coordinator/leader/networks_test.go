@@ -112,8 +112,8 @@ func (f *flaky) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	return rev, err
 }
 
-// TestNoCIDRIsEverGivenTwice allocates CIDRs while writes fail, lose their responses or arrive late. In addition, views are
-// stale, nodes come and go, and the leader changes.
+// TestNoCIDRIsEverGivenTwice allocates CIDRs while writes fail, lose their responses or arrive late. In addition, the leader
+// reads stale data, nodes come and go, and the leader changes.
 func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	rapid.Check(t, func(rt *rapid.T) {

@@ -20,7 +20,7 @@ import (
 // labelZone is the label that contains a node's failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// checkGroup tracks the node checks that are in progress in a leadership term, and limits their rate.
+// checkGroup tracks the running checks of silent nodes, and limits their rate.
 type checkGroup struct {
 	sync.WaitGroup
 	rate *rate.Limiter
@@ -49,7 +49,7 @@ func (t *termState) frozenChanged() {
 	t.deps.Events.Record(ref, spec.EventWarning, "FailoverFrozen", "Failover is frozen: "+t.plan.Frozen)
 }
 
-// collectSignals builds the input for package failover. It also passes each node's stored lease to the node's sealer.
+// collectSignals builds the input for package failover. It also updates each node's fence.Sealer with the node's stored lease.
 func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
@@ -67,7 +67,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // use a fresh clock reading, because Ago was measured just above
 		}
-		if !s.OnTime(now) { // skip healthy nodes: scanning all their pods would dominate the pass
+		if !s.OnTime(now) { // skip healthy nodes, because scanning all their pods is slow
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 		}
 		s.LeaseExpired = activity.Expired
@@ -138,7 +138,7 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 }
 
 // checkNodes starts the node checks that the failover plan requests. For all other nodes, it discards the results of earlier
-// checks. If it reaches the rate limit, it schedules an early pass of the loop, which continues with the remaining nodes.
+// checks. If it reaches the rate limit, the leader loop soon runs again and continues with the remaining nodes.
 func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	first := t.nextCheck
 	for i := range nodes {

@@ -87,8 +87,8 @@ func mergeTxns(a, b store.Txn) store.Txn {
 	return store.Txn{If: append(a.If, b.If...), Then: append(a.Then, b.Then...)}
 }
 
-// mayLeave reports whether the leader may bind or remove a pod now without a Stopped report. The caller must merge the returned
-// transaction into its write. A bound pod may leave only a lost node, depending on its failover class:
+// mayLeave reports whether the leader may bind or remove a pod now, although no agent has reported it as stopped. The caller must
+// merge the returned transaction into its write. A bound pod may leave only a lost node, depending on its failover class:
 //
 //   - A fenced pod waits until the sealed lease has expired. The write fails if the node has reopened the lease since.
 //   - A fast pod leaves immediately. Its old binding stays on record, because its processes may still be running.

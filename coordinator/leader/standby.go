@@ -65,7 +65,7 @@ func runsImages(v *store.View) bool {
 	return false
 }
 
-// chooseStandbys updates StandbyImages, and returns the standby node of each group.
+// chooseStandbys updates StandbyImages, and returns the standby node of each group of pods.
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
@@ -113,8 +113,8 @@ type podGroup struct {
 	newest *fleet.Pod
 }
 
-// groupPods groups the pods that run images. It includes a pod only after one of its containers has started. As a result, standby
-// nodes never try to pull a misspelled image.
+// groupPods groups pods by owner and template. It includes a pod only after one of its containers has started from an image. As a
+// result, standby nodes never try to pull a misspelled image.
 func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	byKey := map[groupKey]*podGroup{}
 	for i := range pods {

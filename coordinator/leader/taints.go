@@ -13,9 +13,9 @@ import (
 const maxToleration = 100 * 365 * 24 * time.Hour
 
 // evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped
-// pods are then placed on other nodes. The result is the time at which the next toleration expires.
+// pods are then placed on other nodes. It returns the time at which it must run again.
 //
-// The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. It restarts in each leadership term.
+// The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. A new leader restarts the countdown.
 func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// termState is the state of one leadership term. Only the leader loop uses it.
+// termState is the state that the leader keeps from its election until it stops leading. Only the leader loop uses it.
 type termState struct {
 	*Leader
 	ctx          context.Context
@@ -25,21 +25,21 @@ type termState struct {
 	recentMoves  []time.Duration // times of the rate-limited moves in the last second
 	checking     checkGroup
 	plan         failover.Plan
-	signals      []failover.Signals        // buffer that each pass reuses
-	podCIDRs     map[string]cidrAllocation // allocations not yet in the view, by node
+	signals      []failover.Signals        // buffer that collectSignals reuses
+	podCIDRs     map[string]cidrAllocation // allocations not yet in the store cache, by node
 	cidrShortage string                    // the last logged message about exhausted pod CIDRs
-	nextCheck    int                       // index of the node that the next pass checks first
+	nextCheck    int                       // index of the node at which checkNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the last view that was fully processed, or nil if work remains. Even if the view does not change, reconcile
-	// must run again at termState.due.
+	// reconciled is the last view of the store that was fully processed, or nil if work remains. Even if the store does not
+	// change, reconcile must run again at termState.due.
 	reconciled  *store.View
 	due         time.Duration
 	deployments map[string]deploymentMemo // by Deployment UID
-	// restoring is true after a restore from a snapshot, while older leases may still be valid. During that time, the leader
-	// binds and moves only pods of the failover class "fast".
+	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
+	// time, the leader binds and moves only pods of the failover class "fast".
 	restoring bool
-	// failed is true if a write of the current pass has failed.
+	// failed is true if a write has failed in the current call of reconcile.
 	failed bool
 	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to the time at which the pod was
 	// first seen on the tainted node.
@@ -55,7 +55,7 @@ func (l *Leader) newTerm(ctx context.Context) *termState {
 	}
 }
 
-// Run runs the control loop for one term. The elector cancels ctx when the term ends.
+// Run runs the control loop while this coordinator is the leader. The caller cancels ctx when the leadership ends.
 func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	l.mu.Lock()
 	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
@@ -68,7 +68,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		l.mu.Unlock()
 	}()
 	if err := l.deps.Cache.Wait(ctx, term.Revision); err != nil {
-		return nil // the term has ended
+		return nil // the leadership has ended
 	}
 	var standby sync.WaitGroup
 	defer standby.Wait()
@@ -95,7 +95,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-changed:
 			due = l.cfg.Now() + pause
 		// A user request or the result of a node check has arrived, so do not wait for minPause. Pause only for as long as the
-		// last pass took. This limits the loop to half of a CPU.
+		// last iteration took. This limits the loop to half of a CPU.
 		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
@@ -115,7 +115,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 // The first two arguments say when the loop woke up and how late it was.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Get the view first, and then read the clock. The wait for a sealed lease starts when the leader sees the seal, so an
+	// Read the store cache first, and then the clock. The wait for a sealed lease starts when the leader sees the seal, so an
 	// earlier timestamp would shorten the wait.
 	now := t.cfg.Now()
 	lag += now - woke
@@ -136,7 +136,7 @@ func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	if idle && !notified && v == t.reconciled && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
-	// Wait until the view includes the leader's own writes. Otherwise the leader would create pods twice and overcommit nodes.
+	// Wait until the cache includes the leader's own writes. Otherwise the leader would create pods twice and overcommit nodes.
 	if v.Revision() < t.lastWrite.Load() {
 		t.reconciled = nil
 		return now + minPause
@@ -176,16 +176,16 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 // afterRestore handles the waiting period after a restore from a snapshot. It gives new epochs to the restored bindings that no
 // agent has confirmed (see restored.Recovery.Rewrites). It also ends the waiting period when no time is left.
 //
-// It returns the time at which it must run again, and whether the caller must skip the rest of this pass.
+// It returns the time at which it must run again, and whether reconcile must skip its remaining steps.
 func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {
 		if t.writeFailed(w.err, "write a binding again after a restore") {
-			return now, true // retry in the next pass
+			return now, true // retry in the next reconciliation
 		}
 	}
 	if len(txns) > 0 {
-		return now, true // continue when the view includes these writes
+		return now, true // continue when the cache includes these writes
 	}
 	if left > 0 {
 		if txn, ok := t.deps.Restored.MarkReplaced(v, pods); ok {

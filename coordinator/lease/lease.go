@@ -39,12 +39,12 @@ type Config struct {
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this coordinator is certainly the only active one. A nil function counts as always true. The
+	// Certain reports whether this coordinator is certainly the only active one. If Certain is nil, this is always assumed. The
 	// function must not block, because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
-// ErrUncertain means that Config.Certain returned false.
+// ErrUncertain means that this coordinator cannot be sure that it is the only active one (see Config.Certain).
 var ErrUncertain = errors.New("another coordinator may have taken over")
 
 // Hello is an agent's request to open a lease. It identifies the agent and its session.
@@ -55,10 +55,12 @@ type Hello struct {
 
 // Opened describes a newly opened lease.
 type Opened struct {
-	// Revision is the revision of the lease record. The session's assignments must come from a view at this revision or later.
+	// Revision is the revision at which the lease was stored. The session's assignments must be read at this revision or later.
 	Revision int64
-	// TTL is the longest time for which an acknowledgement is valid. RenewEvery is the agent's renewal interval.
-	TTL, RenewEvery time.Duration
+	// TTL is the longest time for which an acknowledged renewal is valid.
+	TTL time.Duration
+	// RenewEvery is the agent's renewal interval.
+	RenewEvery time.Duration
 }
 
 // Ack acknowledges a renewal.
@@ -66,9 +68,9 @@ type Ack struct{ TTL time.Duration }
 
 // Activity summarizes a node's session and renewals for the leader.
 type Activity struct {
-	// Ago is the time since the node last opened or renewed its lease. Seen is true if the node has opened or renewed its lease
-	// since this coordinator started.
-	Ago  time.Duration
+	// Ago is the time since the node last opened or renewed its lease.
+	Ago time.Duration
+	// Seen is true if the node has opened or renewed its lease since this coordinator started.
 	Seen bool
 	// Connected is true while a session is open.
 	Connected bool
@@ -139,8 +141,8 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec converts a fence record to its stored form. NodeLease.Certainty stays zero. That field is needed only with several active
-// coordinators.
+// Spec converts a lease from package fence to its stored form. It leaves NodeLease.Certainty zero, because only several active
+// coordinators would need that field.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -235,8 +237,8 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	return nil
 }
 
-// write stores rec if the stored lease still has the given revision. If the outcome of the write is unknown, it reads the lease
-// again to find out whether the write succeeded.
+// write stores the lease rec if the stored lease still has the given revision. If the outcome of the write is unknown, it reads
+// the lease again to find out whether the write succeeded.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
 	rev, err := l.store.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
 	if !errors.Is(err, store.ErrUnknown) {
@@ -372,7 +374,7 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	}
 }
 
-// update stores rec. If the write succeeds, it informs the node's fence.Grantor.
+// update stores the lease rec. If the write succeeds, it also updates the node's in-memory lease state.
 func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
 	written, err := l.write(ctx, node, rec, revision)
 	if err == nil {

@@ -353,7 +353,7 @@ func TestQueuedLoweringDoesNotUndoExtension(t *testing.T) {
 		b.extend(1)
 		b.restart()
 		b.open(hello(2))
-		// Queue the write that lowers the TTL, but do not wake the writer. The shutdown extension is then written first.
+		// Queue the write that lowers the TTL, but do not run it yet. The longer TTL for the shutdown is then stored first.
 		s := b.slot("n1")
 		s.mu.Lock()
 		rec, ok := s.grantor.LowerTTL(0)

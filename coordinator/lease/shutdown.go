@@ -103,8 +103,8 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	return acked, closed
 }
 
-// lowerAll performs the queued writes, which reset extended leases to the normal TTL. A failed write is queued again at the
-// node's next renewal.
+// lowerAll restores the normal TTL of leases that were extended for a shutdown. Renew queues these writes. If a write fails, the
+// node's next renewal queues it again.
 func (l *Leases) lowerAll(ctx context.Context) {
 	for node, s := range l.allSlots() {
 		s.mu.Lock()

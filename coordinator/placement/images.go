@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked decides when a pod's images count as rare. If at most this many nodes have the images, a search ranks all of
-	// those nodes first. For more common images, the normal search order quickly finds a node that has them.
+	// maxPreranked decides when a pod's images count as rare. If at most this many nodes have the images, the scheduler ranks all
+	// of those nodes first. For more common images, it soon finds such a node in the normal order.
 	maxPreranked = 256
 )
 
@@ -98,7 +98,7 @@ type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is the penalty that is added to a node's load. It is pullPenalty times the load of the pod.
+	// load is added to the load of a node that lacks an image. It is pullPenalty times the load of the pod.
 	load int64
 }
 
@@ -116,7 +116,7 @@ func (p *imagePenalty) adjustUsage(s usage) usage {
 	return s
 }
 
-// preferImages sets up a new search to prefer the nodes with the pod's images.
+// preferImages makes the new node queue s prefer the nodes that have the pod's images.
 func (f *scheduler) preferImages(s *search, p *Pod) {
 	if len(p.Images) == 0 {
 		return
@@ -133,9 +133,9 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that an unvisited node can have. For rare images, preferImages has already ranked all nodes
-// that have them. Every unvisited node then lacks an image, so the result includes the image penalty. This lets the search stop
-// early instead of visiting every node.
+// nextUnvisited returns the best rank that a node in s.unvisited can have. If few nodes have the pod's images, preferImages has
+// already queued them all. Every remaining node then lacks an image, so the result includes the image penalty. The scheduler can
+// then stop early instead of visiting every node.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

@@ -11,14 +11,15 @@ import (
 
 // topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains maps each node index to the node's domain, or to -1 if the node lacks the label. There are topology.size domains.
+	// domains maps each node index to the node's domain, or to -1 if the node lacks the label.
 	domains []int32
-	size    int
+	// size is the number of domains.
+	size int
 	// incomplete is true if some node lacks the label.
 	incomplete bool
 }
 
-// counter counts the matching pods in each domain.
+// counter counts the pods that match a selector, per topology domain.
 type counter struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
@@ -46,12 +47,12 @@ type term struct {
 	topology *topology
 	// forbidden counts, per domain, the pods whose required anti-affinity contains this term. It is nil if there are no such pods.
 	forbidden []int32
-	// weights is indexed by domain. Each pod that has this term as a preference adds the term's weight to its domain.
-	// Anti-affinity weights are negative. The slice is nil if there are no such pods.
+	// weights sums up, per domain, the weights of the placed pods that have this term as a preference. Anti-affinity weights are
+	// negative. The slice is nil if there are no such pods.
 	weights []int64
 }
 
-// contribution describes how one placed pod changes the totals of an affinity or anti-affinity term.
+// contribution is what one placed pod adds to term.forbidden or term.weights, for one of its affinity or anti-affinity terms.
 type contribution struct {
 	term     *term
 	required bool
@@ -93,27 +94,31 @@ type interPodState struct {
 	podSets       map[string]*podSet
 }
 
-// interPodRules contains the inter-pod rules that apply to the pods of one search.
+// interPodRules contains the inter-pod rules that apply to the pod being placed. Pods with the same requirements share them.
 type interPodRules struct {
-	// antiAffinity has one counter for each required anti-affinity term. matchingTerms lists the terms that belong to already
-	// placed pods and match the pods of this search.
-	antiAffinity  []*counter
+	// antiAffinity has one counter for each required anti-affinity term.
+	antiAffinity []*counter
+	// matchingTerms lists the affinity and anti-affinity terms of placed pods that match this pod.
 	matchingTerms []*term
-	// affinity has one counter for each required affinity term. matchesSelf is true if the pods of this search match all of their
-	// own required affinity terms.
-	affinity    []*counter
+	// affinity has one counter for each required affinity term.
+	affinity []*counter
+	// matchesSelf is true if the pod matches all of its own required affinity terms.
 	matchesSelf bool
-	// These are the topology spread constraints. Hard constraints use DoNotSchedule, and soft constraints use ScheduleAnyway.
-	hard          []*spread
+	// hard contains the topology spread constraints with DoNotSchedule.
+	hard []*spread
+	// soft contains the topology spread constraints with ScheduleAnyway.
 	soft          []*spread
 	preferred     []preferredTerm
-	weightedTerms []*term // the matchingTerms that have weights
-	// Placing a pod of this search applies these contributions and increments the counters below.
+	weightedTerms []*term // the matchingTerms that are preferences
+	// contributions describes how the pod's own affinity terms affect later pods, once it is placed.
 	contributions []contribution
-	counted       []*counter
-	podSet        *podSet
-	// syncInterPodRules has already processed this many of the scheduler's terms and counters.
-	terms, counters int
+	// counted lists the counters that increase when the pod is placed.
+	counted []*counter
+	podSet  *podSet
+	// terms is how many elements of scheduler.termList syncInterPodRules has processed.
+	terms int
+	// counters is how many elements of scheduler.counters syncInterPodRules has processed.
+	counters int
 }
 
 // preferredTerm is a preferred affinity term. Its weight is negative for anti-affinity.
@@ -126,15 +131,16 @@ type preferredTerm struct {
 type spread struct {
 	*counter
 	maxSkew int32
-	// domains marks the domains that have an eligible node. Their number is spread.size.
-	domains    []bool
+	// domains marks the topology domains with at least one node that this constraint takes into account.
+	domains []bool
+	// size is the number of true elements in domains.
 	size       int32
 	minPods    int32 // pods in the emptiest domain, set by updateSpreadMinima
 	minDomains int32
 	self       int32 // 1 if the pod matches the constraint's selector, else 0
 }
 
-// hasInterPodTerms reports whether a contains pod affinity or pod anti-affinity.
+// hasInterPodTerms reports whether the rules include pod affinity or pod anti-affinity.
 func hasInterPodTerms(a *spec.Affinity) bool {
 	return a != nil && len(a.Pod.Required)+len(a.Pod.Preferred)+len(a.PodAnti.Required)+len(a.PodAnti.Preferred) > 0
 }
@@ -195,7 +201,7 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf returns a pod's contributions, based on its namespace and its inter-pod terms. Results are cached.
+// contributionsOf returns how a pod's affinity and anti-affinity terms affect later pods, once it is placed. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -221,7 +227,8 @@ func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contri
 	return out
 }
 
-// contributionOf returns what one pod adds to the totals of the term t. A weight of 0 means that t is a required anti-affinity term.
+// contributionOf returns how one affinity term of a placed pod affects later pods. A weight of 0 means that t is a required
+// anti-affinity term.
 func (f *scheduler) contributionOf(namespace string, t *spec.PodTerm, weight int64) contribution {
 	f.writer.b = f.writer.b[:0]
 	f.writer.text(namespace)
@@ -265,7 +272,7 @@ func (f *scheduler) count(c *counter) *counter {
 	return c
 }
 
-// initInterPodRules initializes the new search s. It creates the counters for the inter-pod rules of p.
+// initInterPodRules creates the pod counters for the inter-pod rules of p, and stores them in s.
 func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	if !f.interPod {
 		return
@@ -347,8 +354,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 }
 
 // eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
-// Otherwise a lost zone would always count as the emptiest domain. To satisfy maxSkew, pods would then have to stay in the lost
-// zone.
+// Otherwise a lost zone would count as the emptiest domain, and maxSkew would keep its pods out of the other zones.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready {
 		return false
@@ -360,7 +366,8 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 		n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
 }
 
-// syncInterPodRules matches p against the terms and counters that were created since the search was last used.
+// syncInterPodRules finds the affinity terms and pod counters that match p, and adds them to s. It checks only those created
+// since s was last used.
 func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	for ; s.terms < len(f.termList); s.terms++ {
 		if t := f.termList[s.terms]; t.matches(p.Name.Namespace, p.Labels) {

@@ -641,7 +641,7 @@ func drawInterPod(t *rapid.T, eases bool) ([]Node, []Pod) {
 	}
 	pods := make([]Pod, rapid.IntRange(1, 25).Draw(t, "pods"))
 	for i := range pods {
-		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds first appear late in the round
+		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds of pods appear only late in the list
 		pods[i].Name.Name = fmt.Sprint(i)
 		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "", "n0"}).Draw(t, "not")
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// node is a Node together with its remaining capacity. The capacity never grows during a round of placement. For better CPU cache
-// locality, the fields used by scheduler.scan come first.
+// node is a Node together with its remaining capacity. The capacity never grows during a Round. For better CPU cache locality,
+// the fields used by scheduler.scan come first.
 type node struct {
 	load       int64
 	free       spec.ResourceList
@@ -25,7 +25,7 @@ type node struct {
 // owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod reserves resources and host ports for a pod. The pod's owner is given as an index, or as -1 if the owner is not tracked.
+// addPod reserves resources and host ports for a pod. The owner argument is a result of scheduler.owner, and may be -1.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes

@@ -26,7 +26,7 @@ const (
 	Root
 	// Privilege means that the node allows privileged pod settings (see spec.PodSpec.Privilege).
 	Privilege
-	// ImageRoot means that containers with an image may run as root. Every node with RunImages or Privilege also has this feature.
+	// ImageRoot means that a container may run as root if it specifies an image. Every node with RunImages or Privilege has this feature.
 	ImageRoot
 	// RunImages means that the node runs containers from their images. Other nodes ignore the image, so they cannot run a
 	// container that has no command.
@@ -37,26 +37,29 @@ const (
 type Node struct {
 	Name   string
 	Labels map[string]string
-	// Ready is true if the node's verdict is Ready. Cordoned has the same effect as the taint spec.TaintUnschedulable.
-	Ready, Cordoned bool
+	// Ready is true if the node's verdict is Ready.
+	Ready bool
+	// Cordoned has the same effect as the taint spec.TaintUnschedulable.
+	Cordoned bool
 	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint
-	// LastChoice is true if the node has failed repeatedly or was recently quarantined. Such a node gets a pod only if no other
-	// node fits.
+	// LastChoice is true if the node was recently unreliable: it failed repeatedly, or its lease was sealed repeatedly. Such a
+	// node gets a pod only if no other node fits.
 	LastChoice bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
-	// NoImages explains why the node is unable to run images. It is empty if the node can run them. It is also empty if a flag
-	// disables images.
+	// NoImages explains why the node is unable to run images. It is empty if the node can run them, or if the agent's --images
+	// flag disables them.
 	NoImages string
-	// Images lists the node's stored images. NoSpaceFor lists the images that recently did not fit on its disk.
-	Images     []spec.NodeImage
+	// Images lists the node's stored images.
+	Images []spec.NodeImage
+	// NoSpaceFor lists the images that recently did not fit on the node's disk.
 	NoSpaceFor []string
-	// If AnyHostPath is true, the node allows all hostPath volumes. Otherwise pods may mount only the directories in HostPaths
-	// and paths below them.
+	// AnyHostPath is true if the node allows all hostPath volumes.
 	AnyHostPath bool
-	HostPaths   []string
+	// HostPaths lists the directories that pods may mount if AnyHostPath is false. Paths below them are allowed too.
+	HostPaths []string
 	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
 	LacksNetwork bool
 	// SharesNetwork is true if pods use the node's network namespace, so host ports cannot be forwarded to them.
@@ -89,8 +92,8 @@ type Pod struct {
 	Owner    string
 	Selector map[string]string
 	Needs    Need
-	// Privilege is the path of the first manifest field that needs the node feature Privilege or ImageRoot. The path is used to
-	// explain why the pod does not fit.
+	// Privilege is the path of the first manifest field that needs a privilege, such as running as root. It is used to explain
+	// why the pod does not fit.
 	Privilege string
 	// HostPaths lists the paths of the pod's hostPath volumes.
 	HostPaths   []string
@@ -100,8 +103,9 @@ type Pod struct {
 	Affinity    *spec.Affinity
 	Tolerations []spec.Toleration
 	Spread      []spec.SpreadConstraint
-	// Images contains the sorted, normalized image references. NeverPull is true if any container has the pull policy Never.
-	Images    []string
+	// Images contains the sorted, normalized image references.
+	Images []string
+	// NeverPull is true if any container has the pull policy Never.
 	NeverPull bool
 	// Moving is true if the pod ran on another node before. An image pull would make the downtime of such a pod longer.
 	Moving bool

@@ -353,7 +353,7 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 	}
 	pods := make([]Pod, rapid.IntRange(0, 150).Draw(t, "pods"))
 	for i := range pods {
-		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds first appear late in the round
+		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds of pods appear only late in the list
 		pods[i].Name = pod(fmt.Sprint(i)).Name
 		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "n0", "n1"}).Draw(t, "not")
 	}

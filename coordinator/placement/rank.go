@@ -44,7 +44,7 @@ func (s *search) nodeScore(node int32, last bool) score {
 	return w
 }
 
-// usageOf returns a node's usage for this search. It adds a penalty if the node lacks a required image.
+// usageOf returns how heavily a node is used. It adds a penalty if the node lacks one of the pod's images.
 func (s *search) usageOf(n *node) usage {
 	if s.images.missingOn(n.index) {
 		return s.images.adjustUsage(n.usageFor(s.owner))

@@ -69,9 +69,11 @@ var texts = [reasons]string{
 // missing maps each bit of Need to the reason for rejecting a node without that feature.
 var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand}
 
-// An explanation shows at most maxTaint bytes of a taint, and at most maxParts reasons.
+// These constants limit the length of the message that explains why a pod does not fit.
 const (
+	// maxTaint is the maximum length of a taint in the message, in bytes.
 	maxTaint = 80
+	// maxParts is the maximum number of reasons in the message.
 	maxParts = 6
 )
 

@@ -8,7 +8,7 @@ import (
 // This file finds the best node by a linear scan. A scan is needed if the placement of one pod can improve a node's rank for the
 // next pod.
 
-// scanState is the state that a search keeps between scans.
+// scanState is the state that scheduler.scan keeps between pods with the same requirements.
 type scanState struct {
 	// order contains the nodes that pass filterStatic. It is nil before the first scan.
 	*order
@@ -20,8 +20,9 @@ type scanState struct {
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages contains the sort key of each node, by node index. It reflects the placements in scheduler.log[:logged].
+	// usages contains the sort key of each node, by node index.
 	usages []usage
+	// logged is the number of placements in scheduler.log that the order already reflects.
 	logged int
 }
 
@@ -45,7 +46,7 @@ func (o *order) update(f *scheduler) {
 	}
 }
 
-// scans reports whether the search must scan the nodes instead of using its priority queue.
+// scans reports whether the pod's rules require a linear scan of the nodes instead of the priority queue.
 func (s *search) scans() bool {
 	return len(s.affinity)+len(s.hard)+len(s.soft)+len(s.preferred)+len(s.weightedTerms) > 0
 }
@@ -68,7 +69,7 @@ func (f *scheduler) scan(s *search, p *Pod) int {
 	return best
 }
 
-// updateOrder creates or updates the node order of a search.
+// updateOrder creates or updates s.order, the sorted list of nodes that scan visits.
 func (f *scheduler) updateOrder(s *search, p *Pod) {
 	if s.order != nil {
 		s.update(f)
@@ -82,7 +83,7 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}
 	f.all.update(f)
-	// Start from the sorted list that all searches share. Nodes that already run pods of the same owner move to the end of the list.
+	// Start from the sorted list of all nodes. Nodes that already run pods of the same owner move to the end of the list.
 	o := &order{usageOf: s.usageOf, nodes: make([]int32, 0, len(f.nodes)), usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 	var behind []int32
 	for _, i := range f.all.nodes {
@@ -142,8 +143,8 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight returns the highest weight of any node, given the highest weight of any domain. The two can differ, because a node
-// without the topology label has the weight 0.
+// maxWeight returns the highest affinity weight of any node, given the highest weight of any topology domain. The two can differ,
+// because a node without the topology label has the weight 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)

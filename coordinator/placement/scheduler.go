@@ -14,7 +14,7 @@ const none = -1
 // scheduler is the state of one round of placement.
 type scheduler struct {
 	nodes    []*node
-	owners   map[string]int32 // index of each owner by UID; covers only the pods of this round
+	owners   map[string]int32 // index of each owner by UID; covers only the pods being placed
 	shapes   map[string]*search
 	rankings map[string]*ranking // keyed by tolerations and preferred node affinity
 	placed   int
@@ -22,23 +22,25 @@ type scheduler struct {
 	all      *order  // all nodes, sorted by load and pod count; nil before the first scan
 	writer   keyWriter
 	images   imageIndex
-	// anySoftTaint is true if any node has a PreferNoSchedule taint. anyLastChoice is true if any node has LastChoice set.
-	anySoftTaint, anyLastChoice bool
+	// anySoftTaint is true if any node has a PreferNoSchedule taint.
+	anySoftTaint bool
+	// anyLastChoice is true if any node has LastChoice set.
+	anyLastChoice bool
 	interPodState
 }
 
-// ranking is a snapshot of the schedulable nodes, sorted with the best node first. New searches share it as their starting point.
-// Their pods have different owners, so the order ignores how many pods of each owner a node runs. The snapshot was taken after
-// ranking.at pods had been placed.
+// ranking is a snapshot of the schedulable nodes, sorted with the best node first. Pods of different owners share it as their
+// starting point. The order therefore ignores how many pods of each owner a node runs.
 type ranking struct {
 	ranks []rank
-	at    int
+	// at is the number of pods that had been placed when the nodes were ranked, or -1 before the first ranking.
+	at int
 	// preferences is indexed by node. It is nil if no preferences apply.
 	preferences     []preference
 	toleratesCordon bool
 }
 
-// rankingTTL limits the age of a shared ranking. Once this many more pods have been placed, the next new search rebuilds the ranking.
+// rankingTTL is the number of placed pods after which a cached ranking of the nodes is rebuilt.
 const rankingTTL = 64
 
 // search is a priority queue of nodes. All pods with the same placement requirements share one search (see keyWriter.shape).
@@ -48,7 +50,7 @@ const rankingTTL = 64
 type search struct {
 	owner        int32
 	preferences  []preference
-	unvisited    []rank            // the rest of the shared ranking
+	unvisited    []rank            // the nodes not yet examined, in the order of the initial ranking
 	visited      []rank            // min-heap of the re-ranked nodes that may still fit
 	explanations map[string]string // cached results of scheduler.explain, keyed by Pod.ExcludeNode
 	explainedAt  int               // value of scheduler.placed when the explanations were cached
@@ -92,7 +94,7 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	return f
 }
 
-// owner returns the index of the owner with the given UID, or -1 if no pod of this round has that owner.
+// owner returns the index of the owner with the given UID, or -1 if it owns none of the pods being placed.
 func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
@@ -103,7 +105,7 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the shared ranking for p. A new search starts from this ranking.
+// rankingFor returns the initial ranking of the nodes for p. Pods with the same tolerations and preferred node affinity share it.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -135,7 +137,7 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the search for p, and creates it on first use. Pods with the same placement requirements share one search.
+// search returns the priority queue of nodes for p, and creates it on first use. Pods with the same placement requirements share one.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -151,8 +153,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a pod does not fit on a node, if any. A search normally does not try a rejected node again. It
-// does try again if the reason was Pod.ExcludeNode, or if it uses scheduler.scan.
+// filter returns the reason why a pod does not fit on a node, if any. findInIndex does not try a rejected node again for similar
+// pods, unless the reason was Pod.ExcludeNode.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -185,7 +187,7 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInIndex returns the index of the best node in the search's priority queue, or -1 if no node fits.
+// findInIndex removes the best node from the priority queue s and returns its index. It returns -1 if no node fits.
 func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	var left []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
 	best := none
@@ -213,7 +215,7 @@ func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	return best
 }
 
-// explain summarizes why a pod does not fit on any node. The text is cached in the search until another pod is placed.
+// explain summarizes why a pod does not fit on any node. The text is cached in s until another pod is placed.
 func (f *scheduler) explain(s *search, p *Pod) string {
 	if s.explainedAt != f.placed {
 		s.explanations, s.explainedAt = map[string]string{}, f.placed

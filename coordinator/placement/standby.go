@@ -9,7 +9,7 @@ import (
 
 // Group is a set of running pods with the same images and placement rules, such as the replicas of one template.
 type Group struct {
-	// Pod represents the group. It must have at least one image.
+	// Pod is an example of the pods in the group. It must have at least one image.
 	Pod Pod
 	// Nodes lists the nodes that run pods of the group.
 	Nodes []string
@@ -90,9 +90,9 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates first yields the nodes that have the images, and then yields all nodes. In both lists, the previous standby node
-// comes first. The other nodes follow, starting at an offset that is a hash of the image names. As a result, groups with the same
-// images share a node, and other groups are spread over the fleet.
+// candidates yields possible standby nodes: first the nodes that have the group's images, and then all nodes. In both lists, the
+// previous standby node comes first. The other nodes follow, starting at an offset that is a hash of the image names. As a
+// result, groups with the same images share a node, and other groups are spread over the fleet.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

@@ -11,7 +11,7 @@ import (
 const (
 	// Bits is the prefix length of a node's pod CIDR.
 	Bits = 24
-	// Default is the default pool, which is enough for 256 nodes.
+	// Default is the default address pool for pod CIDRs. It is enough for 256 nodes.
 	Default = "10.77.0.0/16"
 	// minBits is the shortest prefix length of a pool. Such a pool is enough for 65,536 nodes.
 	minBits = 8
@@ -23,7 +23,7 @@ var reserved = []netip.Prefix{
 	netip.MustParsePrefix("224.0.0.0/3"),
 }
 
-// Check validates a pool.
+// Check validates the address pool from which nodes get their pod CIDRs.
 func Check(pool netip.Prefix) error {
 	switch {
 	case !pool.IsValid() || !pool.Addr().Is4():
@@ -46,7 +46,7 @@ type Node struct {
 	Name string
 	// Address is the node's IP address, if known. A CIDR that contains it is never allocated.
 	Address netip.Addr
-	// CIDR is the node's current pod CIDR, if any. It may come from an earlier pool.
+	// CIDR is the node's current pod CIDR, if any. It may be outside the pool, if --pod-cidr has changed.
 	CIDR netip.Prefix
 	// NeedsCIDR is true if the node is part of the pod network.
 	NeedsCIDR bool

@@ -6,13 +6,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// idleSlack is extra time to wait for a probe's results before the probe counts as idle. Results can arrive late, because agents
-// send them only once per second, or less often under load.
+// idleSlack is extra time to wait for a probe's results before assuming that the probe has stopped running. Results can arrive
+// late, because agents send them only once per second, or less often under load.
 const idleSlack = 5 * time.Second
 
 // Cost is the average resource use of a probe over its recent attempts.
 type Cost struct {
-	// AttemptsPerMinute is 0 while the probe is idle, and negative if unknown.
+	// AttemptsPerMinute is 0 if the probe has stopped running, and negative if unknown.
 	AttemptsPerMinute float64
 	// CPU is the mean CPU time of the measured attempts. It is negative if no attempt was measured.
 	CPU time.Duration

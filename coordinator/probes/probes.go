@@ -19,7 +19,7 @@ import (
 const (
 	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
-	// minGarbage is the minimum number of removed pods that makes a cleanup of Table.order worthwhile.
+	// minGarbage is how many removed pods Table.order may contain before a cleanup is worthwhile.
 	minGarbage = 1000
 )
 
@@ -37,7 +37,7 @@ type Row struct {
 	Epoch int64
 }
 
-// Filter selects rows. Empty fields match everything.
+// Filter selects probes. Empty fields match everything.
 type Filter struct {
 	Namespace, Pod, Node string
 	// Match is an optional extra condition. It runs under the table's lock, so it must not block or call the table.
@@ -60,11 +60,11 @@ func (f *Filter) matches(e *entry) bool {
 type ChangeType uint8
 
 const (
-	// Added means that the row is new or has started to match.
+	// Added means that the row is new or has started to match the filter.
 	Added ChangeType = iota
-	// Modified means that the row changed and still matches.
+	// Modified means that the row changed and still matches the filter.
 	Modified
-	// Deleted means that the row was removed or no longer matches.
+	// Deleted means that the row was removed or no longer matches the filter.
 	Deleted
 )
 
@@ -91,14 +91,15 @@ type pod struct {
 type entry struct {
 	// epoch is a copy of the pod's epoch, or noEpoch after the pod was removed.
 	epoch int64
-	// received is the time at which the latest attempt arrived, relative to Table.created. The field n is the total number of attempts.
+	// received is the time at which the latest attempt arrived, relative to Table.created.
 	received time.Duration
-	n        int
-	run      int32
-	kind     spec.ProbeKind
-	verdict  spec.Result
-	// texts contains the strings that belong to the attempts in the ring buffer. It is allocated on first use, because agents
-	// send strings only when a verdict changes.
+	// n is the total number of attempts.
+	n       int
+	run     int32
+	kind    spec.ProbeKind
+	verdict spec.Result
+	// texts contains the output and container instance of each attempt in the ring buffer. It is allocated on first use, because
+	// agents send these strings only when a verdict changes.
 	texts              *[RingSize]text
 	ring               [RingSize]sample
 	pod                *pod
@@ -152,7 +153,7 @@ func orNone(us uint32) time.Duration {
 	return time.Duration(us-1) * time.Microsecond
 }
 
-// put stores attempt number i in the ring.
+// put stores attempt number i in the ring buffer.
 func (e *entry) put(i int, a *spec.Attempt) {
 	i %= RingSize
 	e.ring[i] = sample{
@@ -168,7 +169,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 	}
 }
 
-// at returns attempt number i, which must still be in the ring.
+// at returns attempt number i, which must still be in the ring buffer.
 func (e *entry) at(i int) spec.Attempt {
 	i %= RingSize
 	s := &e.ring[i]
@@ -182,7 +183,7 @@ func (e *entry) at(i int) spec.Attempt {
 	return a
 }
 
-// newest returns the latest sample, or nil if there is none.
+// newest returns the latest attempt, or nil if there is none.
 func (e *entry) newest() *sample {
 	if e.n == 0 {
 		return nil
@@ -207,7 +208,7 @@ type Handle struct {
 	epoch int64
 }
 
-// live returns the entry, or nil if the handle is outdated.
+// live returns the probe's state, or nil if the pod was removed or has a different epoch.
 func (h Handle) live() *entry {
 	if h.e == nil || h.e.epoch != h.epoch {
 		return nil
@@ -222,10 +223,12 @@ type Table struct {
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
-	// order lists the pods in sorted order. New pods wait in Table.unsorted until the next sort. Both lists may still contain
-	// removed pods, which are counted in Table.garbage.
-	order, unsorted []*pod
-	garbage         int
+	// order lists the pods, sorted by namespace, name and UID.
+	order []*pod
+	// unsorted lists the pods that were added since the last sort.
+	unsorted []*pod
+	// garbage is the number of removed pods that are still in Table.order or Table.unsorted.
+	garbage int
 	// verdicts counts the probes by verdict.
 	verdicts [3]int
 	// totalAttempts counts the attempts recorded by Observe.
@@ -237,7 +240,7 @@ func New() *Table {
 	return &Table{created: time.Now(), pods: map[string]*pod{}, subs: map[*Subscription]struct{}{}}
 }
 
-// find returns the entry of a probe, or nil.
+// find returns the state of a probe, or nil.
 func (t *Table) find(id spec.ProbeID) *entry {
 	if p := t.pods[id.PodUID]; p != nil {
 		for i := range p.probes {
@@ -249,9 +252,9 @@ func (t *Table) find(id spec.ProbeID) *entry {
 	return nil
 }
 
-// Declare sets the probes of a pod that is bound to the given node with the given epoch. If the declaration equals the previous
-// one, the probes keep their state. Otherwise their state is reset. Declarations for an older epoch are ignored. Declare sorts
-// the caller's slice in place.
+// Declare sets the probes of a pod that is bound to the given node with the given epoch. The probes keep their state if nothing
+// has changed since the previous call. Otherwise their state is reset. Calls with an older epoch are ignored. Declare sorts the
+// caller's slice in place.
 func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int64, probes []spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -341,7 +344,7 @@ func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	}
 }
 
-// Handle returns a direct reference to a probe. Updates through the reference take effect only if the probe is declared for k.Epoch.
+// Handle returns a direct reference to a probe. Updates through the reference take effect only while the pod has the epoch k.Epoch.
 func (t *Table) Handle(k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -426,7 +429,7 @@ func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 	defer t.mu.Unlock()
 	pods := t.orderLocked()
 	if noLater != nil {
-		// The previous page may have ended in the middle of a pod, so start one pod earlier.
+		// The previous page may contain only some of a pod's probes, so start one pod earlier.
 		first := sort.Search(len(pods), func(i int) bool {
 			row := pods[i].probes[0].row()
 			return !noLater(&row)
@@ -507,16 +510,16 @@ type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
-	// These fields track the delivery of rows:
-	//   - delivered: the rows that the watcher has received
-	//   - changed: the rows with undelivered changes
-	//   - order: the queue of changed rows
-	delivered, changed map[*entry]bool
-	order              []*entry
-	// These fields count queued rows:
-	//   - initial: the rows that belong to the initial list
-	//   - skipped: the rows that no longer need to be delivered
-	initial, skipped int
+	// delivered contains the rows that the watcher has received.
+	delivered map[*entry]bool
+	// changed contains the rows with undelivered changes.
+	changed map[*entry]bool
+	// order is the queue of changed rows.
+	order []*entry
+	// initial is the number of rows that Subscribe queued and that are still in the queue.
+	initial int
+	// skipped is the number of queued rows that no longer need to be delivered.
+	skipped int
 }
 
 // Subscribe starts a subscription, which first delivers all matching rows in sorted order. The caller must close it.
@@ -565,7 +568,7 @@ func (s *Subscription) Take(n int) (changes []Change) {
 	return changes
 }
 
-// Synced reports whether Take has returned the whole initial list.
+// Synced reports whether Take has returned all rows that matched when the subscription started.
 func (s *Subscription) Synced() bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()

@@ -127,8 +127,8 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// The age of a restart changes constantly, so every report would look new. Compare the reports with the absolute time in
-		// Ago, and set the real age just before sending.
+		// Ago changes constantly, so every report would look new. For the comparison, store the fixed time of the restart in Ago.
+		// Set the real value just before sending.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {

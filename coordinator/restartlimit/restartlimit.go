@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long the Limiter waits for an agent to confirm that a permit is revoked. After that time, the Limiter
-// tries to free a permit from another pod.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that it has given up a pod's restart permit. After that
+// time, the Limiter tries to take a permit from another pod.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -32,14 +32,20 @@ type Pod struct {
 type Decision struct {
 	// Limiting is true while restarts are deferred because more than Max pods have failed.
 	Limiting bool
-	// Since is the time at which the Limiter began to defer restarts.
+	// Since is when the Limiter began to defer restarts, on the monotonic clock.
 	Since time.Duration
-	// Pods, Max, Failing and Deferred are the pod counts described in the package comment.
-	Pods, Max, Failing, Deferred int
+	// Pods is the pod count on which the limit is based.
+	Pods int
+	// Max is the number of pods that may be restarted within one time window.
+	Max int
+	// Failing counts the pods that wait for a restart, were restarted recently, or have not passed liveness since their restart.
+	Failing int
+	// Deferred counts the pods that fail their liveness probe but may not restart yet.
+	Deferred int
 	// Unknown is the number of pods whose agents have not reported yet. It is always 0 once the Limiter is older than the
 	// ReleaseAfter setting.
 	Unknown int
-	// Recheck is the time at which Decide must be called again, even if there is no new input. It is 0 if no such call is needed.
+	// Recheck is when Decide must be called again even without new input, on the monotonic clock. It is 0 if no such call is needed.
 	Recheck time.Duration
 }
 
@@ -47,15 +53,19 @@ type Decision struct {
 type pod struct {
 	Pod
 	known bool
-	// allowed is true if the pod has a restart permit. Each grant or revocation increases pod.version. After a revocation,
-	// maybeAllowed stays true until the agent has confirmed it.
-	allowed, maybeAllowed bool
-	version               uint64
-	revokedAt             time.Duration
-	deferred              bool
-	deferredSince         time.Duration
-	// restarted is true once the pod was restarted after a liveness failure. restartedAt is the time of the latest restart.
-	restarted   bool
+	// allowed is true if the pod has a restart permit.
+	allowed bool
+	// maybeAllowed is true if the agent may still have a restart permit. It stays true until the agent confirms that the permit
+	// is revoked.
+	maybeAllowed bool
+	// version increases each time the pod's permit is granted or revoked.
+	version       uint64
+	revokedAt     time.Duration
+	deferred      bool
+	deferredSince time.Duration
+	// restarted is true once the pod was restarted after a liveness failure.
+	restarted bool
+	// restartedAt is when the pod was last restarted, on the monotonic clock.
 	restartedAt time.Duration
 	live        bool
 }
@@ -71,7 +81,7 @@ type Limiter struct {
 	limiting bool
 	since    time.Duration
 	resumed  bool
-	// belowLimit is true while at most Max pods are failing.
+	// belowLimit is true while at most Decision.Max pods are failing.
 	belowLimit      bool
 	belowLimitSince time.Duration
 	// release is the deferred pod that is currently allowed to restart, or nil.
@@ -79,7 +89,8 @@ type Limiter struct {
 	releasedAt time.Duration
 }
 
-// New returns a Limiter without pods. The given version must be higher than all permit versions of earlier Limiters.
+// New returns a Limiter without pods. The Limiter numbers its restart permits, counting up from version. That value must be
+// higher than any number that an earlier Limiter has used.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
@@ -132,7 +143,7 @@ func (g *Limiter) Resume() bool {
 	return true
 }
 
-// Permit returns the permit to send to the pod's agent.
+// Permit returns the message that tells the pod's agent whether it may restart the pod.
 func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	s := spec.RestartPermit{UID: k.UID, Epoch: k.Epoch, Limiting: g.limiting, ReleaseAfter: g.settings.ReleaseAfter}
 	if p := g.pods[k]; p != nil {
@@ -201,7 +212,7 @@ func byName(*pod, *pod) int { return 0 } // treats all pods as equal, so Limiter
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
-// Decide grants and revokes permits, and returns the resulting state. Calling it again with the same time changes nothing.
+// Decide grants and revokes restart permits, and returns the resulting state. Calling it again with the same time changes nothing.
 func (g *Limiter) Decide(now time.Duration) Decision {
 	d := Decision{Pods: g.size(), Recheck: 0}
 	d.Max = d.Pods * g.settings.Share / 100
@@ -237,8 +248,8 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit runs while too many pods are failing. It lets at most one deferred pod restart (g.release), and revokes the permits of
-// all other pods. The package comment explains when the next pod is released.
+// limit runs while too many pods are failing. It lets at most one deferred pod restart (g.release), and revokes the restart
+// permits of all other pods. The package comment explains when the next pod may restart.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -249,7 +260,7 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	overdue := g.since + g.settings.ReleaseAfter
 	forced := g.resumed || now >= overdue
 	d.recheck(now, overdue)
-	// After the number of failing pods is back within the limit, wait for one more window. The remaining pods may recover without
+	// After the number of failing pods is back within the limit, wait for settings.Window. The remaining pods may recover without
 	// a restart.
 	if below := d.Failing <= d.Max; below != g.belowLimit {
 		g.belowLimit, g.belowLimitSince = below, now
@@ -266,15 +277,15 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	}
 	next := waiting[0]
 	if !forced && g.count(func(p *pod) bool { return p != next && g.counted(now, p) }) >= d.Max {
-		return // wait until a revocation is confirmed
+		return // wait until an agent confirms that it has given up another pod's permit
 	}
 	g.set(now, next, true)
 	g.release, g.releasedAt = &next.Key, now
 	d.recheck(now, now+g.settings.Window)
 }
 
-// releaseDone reports whether the next deferred pod may restart. That is the case if the previously released pod was removed or
-// has recovered, or if a whole window has passed. It also revokes the permit of the released pod once that pod has restarted.
+// releaseDone reports whether the next deferred pod may restart. That is the case if the previous one, g.release, was removed or
+// has recovered, or if settings.Window has passed. It also revokes the previous pod's permit once that pod has restarted.
 func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	p := g.pods[*g.release]
 	if p == nil || now >= g.releasedAt+g.settings.Window {
@@ -302,7 +313,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 		switch {
 		case g.counted(now, p) && counted <= d.Max:
 			g.set(now, p, true)
-		case g.counted(now, p): // no permit while the limit is exceeded, even for a pod that already counts
+		case g.counted(now, p): // the pod already counts against the limit, but gets no permit while the limit is exceeded
 		case counted < d.Max:
 			counted++
 			g.set(now, p, true)

@@ -41,7 +41,7 @@ type Events interface {
 type Config struct {
 	Cache  *store.Cache
 	Events Events
-	// Wake is called with the nodes whose permits have changed.
+	// Wake is called with the nodes on which a pod's restart permit has changed.
 	Wake func(nodes []string)
 	// Changed is called when the result of DeferralReason changes for any Deployment. It may be nil.
 	Changed func()
@@ -55,14 +55,15 @@ type owner struct {
 	uid  string
 	name spec.ObjectName
 	pods map[spec.ObjectName]restartlimit.Pod
-	// stale is true if the Deployment or its pods have changed since the last decision.
+	// stale is true if the Deployment or its pods have changed since the limiter last ran.
 	stale bool
-	// limiter is nil before the first decision, and while the restart limit is disabled. In the second case, owner.off is true.
-	limiter  *restartlimit.Limiter
+	// limiter is nil until decideLocked creates it, and while the restart limit is disabled.
+	limiter *restartlimit.Limiter
+	// off is true while the restart limit is disabled.
 	off      bool
 	settings spec.RestartLimit
 	last     restartlimit.Decision
-	// permits contains the permit of each binding as of the last decision.
+	// permits contains the restart permit of each binding, as of the last time that the limiter ran.
 	permits map[restartlimit.Key]spec.RestartPermit
 }
 
@@ -77,8 +78,8 @@ type Table struct {
 	byUID  map[string]spec.ObjectName
 	// dirty contains the UIDs of the Deployments whose limiters must run again.
 	dirty map[string]bool
-	// startRevision is the revision of the first view that the table has seen. A pod that was bound after this revision cannot
-	// have a permit from an earlier coordinator.
+	// startRevision is the store revision at which the table was first filled. A pod that was bound after this revision cannot
+	// have a restart permit from an earlier coordinator.
 	startRevision int64
 	// decided is true once the table has processed all Deployments that existed when it started.
 	decided bool
@@ -219,8 +220,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// Permit versions must be higher than the versions of any earlier limiter. To ensure this, start at the current
-				// time in nanoseconds.
+				// The new limiter must give its permits higher version numbers than any earlier limiter did. To ensure this, it
+				// starts counting at the current time in nanoseconds.
 				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
@@ -337,8 +338,8 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	wake.Notify(t.wake)
 }
 
-// Permit returns the restart permit for a pod's binding, or false if no limiter applies. It reads the settings from v, so the
-// limit also covers pods that the table has not seen yet.
+// Permit returns the restart permit for a pod's binding, or false if no limiter applies. It reads the Deployment's restart limit
+// from v, so the limit also covers pods that the table has not seen yet.
 func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
 		return spec.RestartPermit{}, false
@@ -360,8 +361,8 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// DeferralReason returns the reason why the restarts of a Deployment are deferred, or "" if they are not deferred. After a
-// coordinator restart, the second result is false until the agents have reported.
+// DeferralReason explains why the restarts of a Deployment are deferred, or returns "" if they are not. After a coordinator
+// restart, the answer is not known until the agents have reported.
 func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -381,7 +382,7 @@ func (t *Table) deferralReasonLocked(uid string) (why string, known bool) {
 	return "", o.last.Unknown == 0
 }
 
-// Resume releases the deferred restarts of a Deployment one at a time. It returns false if no restarts are deferred.
+// Resume lets all deferred restarts of a Deployment proceed, one after another. It returns false if no restarts are deferred.
 func (t *Table) Resume(uid string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -112,7 +112,7 @@ func (w *world) names() []string {
 	return names
 }
 
-// settle exchanges permits and reports until nothing changes.
+// settle exchanges restart permits and agent reports often enough to reach a stable state.
 func (w *world) settle() {
 	w.t.Helper()
 	for range 20 {
@@ -292,7 +292,7 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 		if why, known := w.table.DeferralReason("d"); why != "" || !known {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
-		// Changed is called three times: when the state is known, when limiting starts, and when it ends.
+		// Changed is called three times: when the table has started, when it begins to defer restarts, and when it stops deferring them.
 		if s := w.decision(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}

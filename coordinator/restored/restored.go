@@ -31,15 +31,17 @@ var Key = store.Key{Family: store.Config, Name: "restored"}
 type State struct {
 	// Generation is the cluster's generation after the restore. It equals the first revision of the restored store.
 	Generation int64 `json:"generation"`
-	// Snapshot and Time are the revision and the time at which the snapshot was taken.
-	Snapshot int64     `json:"snapshot"`
-	Time     time.Time `json:"time"`
-	// Longest is the longest lease TTL that the lost coordinator may have granted.
+	// Snapshot is the store revision at which the snapshot was taken.
+	Snapshot int64 `json:"snapshot"`
+	// Time is when the snapshot was taken.
+	Time time.Time `json:"time"`
+	// Longest is the longest lease TTL that a coordinator may have granted before the restore.
 	Longest time.Duration `json:"longest_ns"`
-	// Pending is true until all unconfirmed bindings have been rewritten.
+	// Pending is true during the recovery period. That period ends after the restored bindings that no agent has confirmed get
+	// new epochs.
 	Pending bool `json:"pending"`
-	// Replaced is true once all pods with the failover class "fast" are ready on their assigned nodes. Agents may then stop any
-	// leftover pods (see SpareOthers).
+	// Replaced is true once all pods with the failover class "fast" are ready on their assigned nodes. Agents may then stop the
+	// pods that the restored store does not assign to them (see Recovery.SpareOthers).
 	Replaced bool `json:"replaced,omitempty"`
 }
 
@@ -83,16 +85,16 @@ type Recovery struct {
 	over atomic.Bool
 
 	mu sync.Mutex
-	// These sets are built from the agents' reports:
-	//   - confirmed: the bindings whose node still has the pod
-	//   - superseded: the UIDs of the pods that some node has with a later epoch
-	//   - reported: the nodes that have reported their local pods
-	confirmed  map[binding]bool
+	// confirmed contains the restored bindings whose agent has reported that it still has the pod.
+	confirmed map[binding]bool
+	// superseded contains the UIDs of the pods that an agent has reported with a later epoch than the restored one.
 	superseded map[string]bool
-	reported   map[string]bool
-	// names maps pod UIDs to pod names. It was last updated from the view in Recovery.seen.
+	// reported contains the nodes whose agents have reported their pods.
+	reported map[string]bool
+	// names maps pod UIDs to pod names.
 	names map[string]spec.ObjectName
-	seen  *store.View
+	// seen is the view of the store from which Recovery.names was last updated.
+	seen *store.View
 }
 
 // New starts the recovery period. Call it before acknowledging any lease renewal. The given clock must be monotonic. The Recovery
@@ -129,7 +131,8 @@ func (w *Recovery) pending(v *store.View) (State, bool) {
 	return s, ok && err == nil && s.Pending
 }
 
-// ReportLocalPods records the pods that a node's agent has, and confirms the matching bindings.
+// ReportLocalPods records the pods that a node's agent has. A running or finished pod confirms the restored binding with the same
+// node and epoch.
 func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -145,7 +148,8 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 		switch {
 		case !ok || p.UID != h.UID || p.Binding == nil:
 		case h.Epoch > p.Epoch:
-			// The pod moved after the snapshot. Its binding needs a new epoch, even if the old node also still runs it.
+			// The pod moved after the snapshot was taken. Its restored binding needs a new epoch, even if the old node also still
+			// runs the pod.
 			w.superseded[h.UID] = true
 		case h.Epoch == p.Epoch && p.Node() == node && (h.Live || h.Final):
 			w.confirmed[binding{h.UID, h.Epoch}] = true
@@ -165,14 +169,14 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 }
 
 // SpareOthers reports whether an agent should leave a pod running even if the pod is not assigned to its node. This is the case
-// after a restore, until the replacements for such pods are ready. It never applies to fenced pods.
+// after a restore, until the replacements for such pods are ready. Agents stop unassigned fenced pods regardless.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
 }
 
-// MarkReplaced returns a transaction that sets State.Replaced, after which SpareOthers returns false. The second result is false
-// if a pod of the failover class "fast" is not ready yet, or if there is nothing to write.
+// MarkReplaced returns a transaction that sets State.Replaced, which lets agents stop the pods that are not assigned to them. It
+// returns false and no transaction if the field is already set, or if a pod of the failover class "fast" is not ready yet.
 func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
@@ -225,12 +229,13 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	return &next
 }
 
-// Rewrites returns transactions that give new epochs to restored bindings. A binding needs a new epoch if its node has not
-// confirmed it, or if some node has reported a later epoch.
+// Rewrites returns transactions that give new epochs to restored bindings. A binding needs a new epoch if its agent has not
+// confirmed that it still has the pod, or if some agent has the pod with a later epoch.
 //
-// While old leases may still be valid, Rewrites handles only the failover class "fast", because those pods may briefly run twice.
-// During that time, it also skips the nodes that have not reported their local pods yet. A finished pod always waits for its
-// node's report.
+// Leases granted before the restore may remain valid for a while. During that time, Rewrites handles only the failover class
+// "fast", because those pods may briefly run twice. It also skips the nodes that have not reported their pods yet.
+//
+// A finished pod always waits for its node's report. A pod with restartPolicy Never keeps its epoch.
 func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)

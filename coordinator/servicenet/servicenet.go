@@ -82,7 +82,7 @@ type Allocator struct {
 	mu   sync.Mutex
 	view *store.View
 	// owners lists the Services that use each cluster IP or node port. A Service appears once for each use in its stored spec,
-	// and once more for each reservation.
+	// and again for each Reserve call that has not been released.
 	owners map[claim][]spec.ObjectName
 }
 

@@ -1,17 +1,17 @@
-// Package serving is a lock that allows only one active coordinator on an external etcd. The fence depends on this, because
-// it assumes that no other coordinator acknowledges lease renewals. Wait acquires a Claim, and Claim.Run keeps it valid.
-// The API is in package api. Package election starts the leader loop inside the active coordinator.
+// Package serving is a lock that allows only one active coordinator on an external etcd. The fence depends on this, because it
+// assumes that no other coordinator acknowledges lease renewals. Wait acquires the lock and returns it as a Claim. Claim.Run
+// keeps it valid. Package election then starts the leader loop inside the active coordinator.
 //
-// A run is one coordinator, from its start until it stops or loses its claim.
+// A claim consists of two keys that are written in one transaction. The first names the active coordinator and is permanent. The
+// second is attached to an etcd lease and disappears when that coordinator dies. The coordinator regularly proves that it still
+// has the claim. A proof is a transaction that changes nothing, and succeeds only if both keys are unchanged.
 //
-// A claim consists of two keys that are written in one transaction. The first names the active run and is permanent. The second
-// is attached to an etcd lease and disappears when the run dies. Two rules keep runs from overlapping:
+// Two rules ensure that two coordinators are never active together:
 //
-//   - A run is active for at most proofTTL after it sent its last successful proof. A proof is a transaction that changes nothing and
-//     succeeds only while both keys have the claim's revision.
-//   - Another run takes over only TTL after a similar transaction has proved that the second key is gone.
+//   - A coordinator is active for at most proofTTL after it sent its last successful proof.
+//   - Another coordinator must prove that the second key is gone, and then wait for TTL before it takes over.
 //
-// A proof must be a transaction, because that needs a quorum. A deposed etcd leader may still answer lease renewals from memory,
+// A proof must be a transaction, because that needs a quorum. A former etcd leader may still answer lease renewals from memory,
 // and in some etcd versions also linearizable reads.
 package serving
 
@@ -34,14 +34,14 @@ import (
 const (
 	// TTL is the duration of the etcd lease. After the lease has expired, the next coordinator waits one more TTL before it takes over.
 	TTL = 15 * time.Second
-	// proofTTL is how long a successful proof (see prove) keeps the claim valid, measured from the time at which the proof was
-	// sent. It is shorter than TTL to allow for clock drift.
+	// proofTTL is how long a coordinator may stay active after the store has confirmed its Claim. It is measured from the time at
+	// which the request was sent. It is shorter than TTL to allow for clock drift.
 	proofTTL = 12 * time.Second
-	// interval is the time between proofs, and between attempts to acquire the claim.
+	// interval is the time between attempts to acquire or renew a Claim.
 	interval = 2 * time.Second
 )
 
-// ErrLost means that the claim is no longer valid and the coordinator must stop serving.
+// ErrLost means that this coordinator has lost the right to be the active one, and must stop serving.
 var ErrLost = errors.New("this coordinator is no longer the active one")
 
 var (
@@ -53,9 +53,11 @@ var (
 
 // record describes the coordinator that is active, or that was active last. It is stored as JSON.
 type record struct {
-	// Owner identifies one start of a coordinator. Home identifies its data directory. A new coordinator with the same Home may
-	// take over immediately. Only one process can lock the directory, so the earlier coordinator must have exited.
-	Owner, Home string
+	// Owner is unique for each start of a coordinator.
+	Owner string
+	// Home identifies the coordinator's data directory. A new coordinator with the same Home may take over immediately. Only one
+	// process can lock the directory, so the earlier coordinator must have exited.
+	Home string
 	// Name is the coordinator's name, for logs.
 	Name string
 	// Released is set by a graceful shutdown.
@@ -64,9 +66,12 @@ type record struct {
 
 // Config identifies the coordinator that wants to become active.
 type Config struct {
-	// Owner is unique for each start of a coordinator. Home identifies the data directory, and a copy of the directory must have
-	// a different Home. Name is used in logs.
-	Owner, Home, Name string
+	// Owner is unique for each start of a coordinator.
+	Owner string
+	// Home identifies the data directory. A copy of the directory must have a different Home.
+	Home string
+	// Name is the coordinator's name, for logs.
+	Name string
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
 }
@@ -82,7 +87,7 @@ type Claim struct {
 	until atomic.Int64
 }
 
-// Wait blocks until it has acquired the claim. It fails only if ctx is canceled or the store is closed or damaged.
+// Wait blocks until this coordinator has become the active one. It fails only if ctx is canceled or the store is closed or damaged.
 func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Claim, error) {
 	w := candidate{cfg: cfg, store: s}
 	logged, failing := "", false
@@ -110,9 +115,9 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision of an earlier claim that is known to have expired. freeAt is the time by which the owner of that
-	// claim has certainly stopped serving.
-	ended  int64
+	// ended is the revision of the previous coordinator's Claim, once its etcd lease is known to have expired.
+	ended int64
+	// freeAt is when the previous coordinator has certainly stopped serving, on the clock cfg.Now.
 	freeAt time.Duration
 }
 
@@ -124,8 +129,8 @@ func (w *candidate) pause() time.Duration {
 	return interval
 }
 
-// try makes one attempt to acquire the claim. If another coordinator may still be active, it returns a nil claim and the record
-// of that coordinator.
+// try makes one attempt to become the active coordinator. If another coordinator may still be active, try returns a nil Claim and
+// a description of that coordinator.
 func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 	was, revision, err := read(ctx, w.store)
 	if err != nil {
@@ -217,7 +222,7 @@ func (c *Claim) left() time.Duration { return time.Duration(c.until.Load()) - c.
 // Valid reports whether this coordinator is certainly the only active one. It is safe for concurrent use and never blocks.
 func (c *Claim) Valid() bool { return c.left() > 0 }
 
-// Revision returns the revision of the claim. A view at this revision includes all writes of earlier coordinators.
+// Revision returns the revision at which this coordinator became active. All writes of earlier coordinators have lower revisions.
 func (c *Claim) Revision() int64 { return c.revision }
 
 // Run renews the claim until ctx is canceled. It returns ErrLost if the store does not confirm the claim in time, or reports that
@@ -250,7 +255,7 @@ func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	defer cancel()
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // if the lease expires, the next proof fails
+	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // if the etcd lease expires, the next call of prove fails
 	err := prove(ctx, c.store, c.revision, c.revision)
 	if err == nil {
 		c.until.Store(int64(sent + proofTTL))
@@ -287,7 +292,7 @@ func (s claimedStore) CommitEach(ctx context.Context, ts []store.Txn) (int64, []
 	return s.Store.CommitEach(ctx, own)
 }
 
-// condition adds the claim to the conditions of a transaction.
+// condition adds a condition to t, so that t fails if another coordinator has taken over.
 func (c *Claim) condition(t store.Txn) store.Txn {
 	t.If = append(slices.Clip(t.If), store.Cond{Key: recordKey, Revision: c.revision})
 	return t

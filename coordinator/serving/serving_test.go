@@ -298,7 +298,7 @@ func TestReplacedRunStops(t *testing.T) {
 		}
 		lost := make(chan error, 1)
 		go func() { lost <- first.Run(ctx) }()
-		// simulate a copy of the directory with the same identity
+		// Simulate a second coordinator on a copy of the data directory, with the same Config.Home.
 		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)

@@ -28,7 +28,7 @@ const Format = 1
 
 const (
 	magic = "muster snapshot\n"
-	// maxFrame limits the size of a frame. A record's value is at most 1 MiB.
+	// maxFrame limits the size of one length-prefixed part of the file, such as a record. A record's value is at most 1 MiB.
 	maxFrame = 2 << 20
 	// maxKey limits the length of a key in bytes.
 	maxKey = 4 << 10
@@ -48,8 +48,9 @@ var (
 
 // Header describes the origin of a snapshot.
 type Header struct {
-	// Muster is the version that wrote the snapshot. Cluster is the cluster ID.
-	Muster  string `json:"muster"`
+	// Muster is the version of muster that wrote the snapshot.
+	Muster string `json:"muster"`
+	// Cluster is the cluster ID.
 	Cluster string `json:"cluster"`
 	// Generation is the cluster's generation. It starts at 1 and increases with each restore.
 	Generation int64 `json:"generation"`
@@ -66,8 +67,12 @@ type Record struct {
 	// Key is relative to the store's root, such as "pods/default/web".
 	Key   string
 	Value []byte
-	// Revision is the revision of the last write, and Created is the revision of the first write. Version is the number of writes.
-	Revision, Created, Version int64
+	// Revision is the revision of the last write.
+	Revision int64
+	// Created is the revision of the first write.
+	Created int64
+	// Version is the number of writes.
+	Version int64
 }
 
 // Family returns the first element of the key, such as "pods".
@@ -80,9 +85,12 @@ func (r *Record) Family() string {
 type Summary struct {
 	Format int
 	Header
-	// Records is the number of records, and Bytes the total size of their values. Families counts the records per family.
-	Records, Bytes int64
-	Families       map[string]int64
+	// Records is the number of records.
+	Records int64
+	// Bytes is the total size of the records' values.
+	Bytes int64
+	// Families counts the records by the first element of their key, such as "pods".
+	Families map[string]int64
 	// SHA256 is the file's checksum.
 	SHA256 [sha256.Size]byte
 }
@@ -259,7 +267,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 	return s, nil
 }
 
-// frames decompresses and validates the frames, and adds them to the summary.
+// frames decompresses and validates the file's header, records and footer, and fills in the summary.
 func (s *Summary) frames(section io.Reader, each func(Record) error) error {
 	wrong := func(err error) error { return fmt.Errorf("%w: %w", ErrDamaged, err) }
 	packed := bufio.NewReader(section)

@@ -39,8 +39,9 @@ var hashSeed = maphash.MakeSeed()
 // unchanged data. One change costs about 6 µs and 4 KiB, whether the store has 10,000 records or 150,000.
 type View struct {
 	revision int64
-	// generation is the view's sequence number. Each page and family records the generation of the view that created it. While a
-	// view is being built, it may modify its own pages and families in place. It must copy older ones, because they are shared.
+	// generation is the view's sequence number, used for copy-on-write. Each part of the hash tables records the generation that
+	// created it. While a view is being built, it may modify the parts of its own generation. It must copy older parts, because
+	// other views share them.
 	generation uint64
 	families   map[Family]*family
 }
@@ -70,7 +71,7 @@ var emptyView = &View{families: map[Family]*family{}}
 // every family. This improves CPU cache locality for code that iterates over one family and looks up records in other families.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate returns the page and the bucket for a hash. Positions are in hash order, which family.fill relies on.
+// locate returns the position of a hash in the hash table. Positions are in hash order, which family.fill relies on.
 func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
@@ -311,7 +312,7 @@ type Cache struct {
 	reached    int64         // revision of the latest progress notification; the view has all changes up to it
 	requesting bool          // a progress request is in flight
 	subs       map[*Subscription]struct{}
-	ring       []Changes // the last batches, oldest first
+	ring       []Changes // the latest batches of changes, oldest first
 	size       int       // number of changes in ring
 	from       int64     // the ring has every change after this revision
 }
@@ -413,7 +414,7 @@ func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.publishLocked(v)
-	c.from = v.revision // the history starts here
+	c.from = v.revision // subscriptions can resume only from this revision on
 	for s := range c.subs {
 		s.dropLocked()
 	}

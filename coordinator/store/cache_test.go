@@ -95,7 +95,7 @@ func (b *bench) wait(rev int64) {
 	}
 }
 
-// content returns the node of each binding in a view.
+// content returns the node and revision of each binding in a view.
 func content(v *store.View) map[string]string {
 	out := map[string]string{}
 	for r := range v.All(store.Bindings) {

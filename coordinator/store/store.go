@@ -35,7 +35,7 @@ var (
 	ErrClosed = errors.New("store closed")
 )
 
-// Limits of one round, which is one call of Commit or CommitEach.
+// These limits apply to one call of Commit or CommitEach. The names refer to such a call as a round.
 const (
 	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
 	MaxOps = 120
@@ -50,7 +50,7 @@ const (
 	MaxRoundBytes = 5 << 18
 )
 
-// Family is a group of keys with one writer and one type of value.
+// Family is a group of keys with the same prefix and the same type of value.
 type Family string
 
 // The families, each with its value type and its writer.
@@ -77,7 +77,7 @@ const (
 	Events          Family = "events"          // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers       Family = "failovers"       // *spec.Failover, written by the leader; the last 1,000 are kept
 	Leader          Family = "leader"          // *spec.Leadership, written by package election
-	Config          Family = "config"          // *spec.Blob (CA, tokens, gossip key, generation), written by the coordinator
+	Config          Family = "config"          // *spec.Blob (such as the CA, tokens and gossip key), written by the coordinator
 )
 
 // Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a slash.
@@ -128,8 +128,10 @@ type Value any
 type Record struct {
 	Key   Key
 	Value Value
-	// Revision is the store revision of the last write. Created is the revision at which the key was created.
-	Revision, Created int64
+	// Revision is the store revision of the last write.
+	Revision int64
+	// Created is the revision at which the key was created.
+	Created int64
 }
 
 // Cond is a precondition of a transaction.
@@ -144,7 +146,7 @@ type Write struct {
 	Key Key
 	// Value is nil for a delete. Deleting an absent key succeeds.
 	Value Value
-	// Lease ties the key to a lease; 0 means none.
+	// Lease ties the key to an etcd lease; 0 means none.
 	Lease LeaseID
 }
 
@@ -183,11 +185,11 @@ type Store interface {
 	// Progress asks each watch to send an empty batch with the current revision. Other applications on the same etcd also raise
 	// the revision, and a watch does not see their writes. The request is asynchronous and best effort.
 	Progress(ctx context.Context) error
-	// Grant creates a lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
+	// Grant creates an etcd lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
-	// KeepAlive renews a lease once. It returns ErrNotFound if the lease has expired.
+	// KeepAlive renews an etcd lease once. It returns ErrNotFound if the lease has expired.
 	KeepAlive(ctx context.Context, id LeaseID) error
-	// Revoke ends a lease and deletes its keys.
+	// Revoke ends an etcd lease and deletes its keys.
 	Revoke(ctx context.Context, id LeaseID) error
 	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull.
 	Writable(ctx context.Context) error

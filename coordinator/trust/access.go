@@ -28,15 +28,17 @@ const (
 	public class = iota + 1
 	// authenticated is the class of methods that accept any certificate of the cluster.
 	authenticated
-	// The next three classes are for users. Their minimum roles are viewer, editor and admin, in that order.
+	// read is the class of methods that need a user with at least the role viewer.
 	read
+	// write is the class of methods that need a user with at least the role editor.
 	write
+	// administer is the class of methods that need a user with the role admin.
 	administer
 	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than all classes for users.
 	nodesOnly
 )
 
-// methods maps each gRPC method to the level of access that it requires. The standard methods of each kind are in kindMethods
+// methods maps each gRPC method to the level of access that it requires. Standard methods, such as GetPod, are in kindMethods
 // instead. A * matches all other methods of a service. A method that is missing from both tables is denied.
 var methods = map[string]class{
 	"/grpc.health.v1.Health/*":                    authenticated,
@@ -179,9 +181,9 @@ func authorize(ctx context.Context, method string) (context.Context, error) {
 	return context.WithValue(ctx, principalKey{}, p), nil
 }
 
-// Access returns interceptors that authorize every call. They write an audit log entry for denied calls, and for unary calls that
-// change state. They return ErrDenied as a plain Go error, so they must run inside the interceptors that convert errors to gRPC
-// statuses.
+// Access returns interceptors that authorize every call. They write an audit log entry for denied calls, joins, logins, and calls
+// that need the role editor or admin. They return ErrDenied as a plain Go error, so they must run inside the interceptors that
+// convert errors to gRPC statuses.
 func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {

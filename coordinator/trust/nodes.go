@@ -47,7 +47,7 @@ type nodeRecord struct {
 }
 
 // next returns the next series number for the node's certificates. The number is based on the current time, so that it increases
-// even if the record was deleted.
+// even if the previous number is no longer stored.
 func (r nodeRecord) next(now time.Time) int64 { return max(r.Series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -111,7 +111,7 @@ func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	return a.checkRevoked(p)
 }
 
-// readNode reads a node's record, and reports whether the node exists.
+// readNode reads the record with the series number of a node's certificates. It also reports whether the node itself exists.
 func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, revision int64, exists bool, err error) {
 	for _, k := range nodeObjects(name) {
 		switch _, err := a.store.Get(ctx, k); {
@@ -132,7 +132,7 @@ func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, re
 	return r, rec.Revision, exists, err
 }
 
-// nodeObjects returns the keys of a node's records. The node exists if at least one of these records exists.
+// nodeObjects returns the store keys of a Node object and of its node info. The node exists if at least one of them is stored.
 func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeFacts, Name: name}}
 }

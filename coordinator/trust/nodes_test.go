@@ -39,7 +39,7 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-// commit applies writes and waits for the cache.
+// commit applies writes and waits until the store's cache contains them.
 func (c *cluster) commit(writes ...store.Write) {
 	c.t.Helper()
 	revision, err := c.store.Commit(c.t.Context(), store.Txn{Then: writes})

@@ -70,9 +70,11 @@ func newSecretKey(path string, key, unsaved []byte) (*SecretKey, error) {
 	return &SecretKey{id: hex.EncodeToString(sum[:4]), aead: aead, path: path, unsaved: unsaved}, nil
 }
 
-// Path returns the path of the key file. New reports whether the key still has to be saved.
+// Path returns the path of the key file.
 func (k *SecretKey) Path() string { return k.path }
-func (k *SecretKey) New() bool    { return k.unsaved != nil }
+
+// New reports whether the key still has to be saved.
+func (k *SecretKey) New() bool { return k.unsaved != nil }
 
 // Save writes a new key to disk and syncs it. It does nothing if the key is already saved.
 func (k *SecretKey) Save() error {
@@ -86,7 +88,7 @@ func (k *SecretKey) Save() error {
 	return nil
 }
 
-// Seal encrypts the given plaintext. It ties the result to the record's path in the store, so Open fails for any other path.
+// Seal encrypts a Secret that will be stored under path. Open fails if it is given any other path.
 func (k *SecretKey) Seal(path string, plain []byte) (sealed []byte, keyID string, err error) {
 	nonce := make([]byte, k.aead.NonceSize())
 	if _, err := rand.Read(nonce); err != nil {

@@ -260,8 +260,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback can add conditions
-// and writes to the transaction, or reject the request.
+// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback extend can add
+// conditions and writes to the transaction that updates the token, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
 ) (identity.Role, error) {
@@ -307,8 +307,8 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// updateToken reads a token, passes it to the callback f, and writes it back. The callback may modify the token and extend the
-// transaction. After a conflict or an unknown outcome, all steps are repeated, so the callback must be idempotent.
+// updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the token and extend the
+// transaction. If the write conflicts or its outcome is unknown, all steps are repeated, so f must be idempotent.
 func (a *Authority) updateToken(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
 	if !identity.ValidTokenID(id) {
 		return ErrTokenUnknown
@@ -356,7 +356,8 @@ func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *
 	return err
 }
 
-// sweep deletes expired tokens, damaged tokens and expired revocations. It returns the number of remaining tokens.
+// sweep deletes expired and damaged tokens. It also deletes the revocations of certificates that have expired. It returns the
+// number of remaining tokens.
 func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -368,7 +369,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		if token != nil {
 			obsolete = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
-			node, err := parseNode(&rec) // keep a damaged record, because it may be a revocation
+			node, err := parseNode(&rec) // keep a damaged record, because it may revoke certificates
 			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {
@@ -384,7 +385,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	return left, nil
 }
 
-// parseToken decodes a record of the config family. r is nil if the record is not a token.
+// parseToken decodes a stored token. r is nil if rec is not a token.
 func parseToken(rec store.Record) (id string, r *tokenRecord, err error) {
 	id, ok := strings.CutPrefix(rec.Key.Name, tokenPrefix)
 	if !ok {

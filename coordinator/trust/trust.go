@@ -2,9 +2,12 @@
 // users (trust.go), manages tokens (tokens.go), revokes node certificates (nodes.go), authorizes and logs calls (access.go,
 // audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate encodes an identity.
 //
-// The records are in the store's config family. "ca" has the CA's certificate and key and the gossip key, "token.ID" has a token
-// with the hash of its secret, and "node.NAME" has a node's certificate series. Read access to the store's files therefore gives
-// full control of the cluster.
+// The package stores these records under store.Config:
+//   - "ca" has the CA's certificate and key, and the gossip key.
+//   - "token.ID" has a token with the hash of its secret.
+//   - "node.NAME" determines which of a node's certificates are revoked.
+//
+// Read access to the store's files therefore gives full control of the cluster.
 package trust
 
 import (
@@ -76,8 +79,8 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 }
 
-// Open loads the cluster's CA from the store, and creates the CA if there is none. Concurrent callers get the same CA. A nil
-// clock defaults to time.Now.
+// Open loads the cluster's CA from the store, and creates the CA if there is none. Concurrent callers get the same CA. If the
+// parameter now is nil, time.Now is used.
 func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
 	if now == nil {
 		now = time.Now

@@ -526,8 +526,8 @@ func TestAllowByRole(t *testing.T) {
 	}
 }
 
-// This test lists the expected access class of each method explicitly. It therefore fails if a change to a kind's declaration
-// grants more access by accident.
+// This test lists the required level of access for each method explicitly. It therefore fails if a change in package kind grants
+// more access by accident.
 func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 	got := map[string]class{}
 	for _, pkg := range []protoreflect.FullName{"muster.v1", agentv1.File_muster_agent_v1_session_proto.Package()} {

@@ -1,5 +1,5 @@
 // Package usage keeps the latest CPU and memory usage of each node and its containers. Package dispatch adds the agents' reports,
-// and the API reads them. A report is kept only in memory, and is valid until its session closes or it is older than MaxAge.
+// and the API reads them. Reports are kept only in memory. A report expires after MaxAge, or when the agent's session closes.
 package usage
 
 import (
@@ -27,8 +27,9 @@ type Container struct {
 type Report struct {
 	// Session is the number of the session that delivered the report.
 	Session int64
-	// At is the time of the measurement on the coordinator's clock. Window is the period over which CPU usage was averaged.
-	At                          time.Time
+	// At is the time of the measurement on the coordinator's clock.
+	At time.Time
+	// Window is the period over which CPU usage was averaged.
 	Window                      time.Duration
 	Machine, Agent, Supervisors spec.Usage
 	Probes                      spec.ProbeLateness

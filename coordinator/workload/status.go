@@ -20,7 +20,7 @@ const (
 	reasonResumed  = "DeploymentResumed"
 )
 
-// status computes the Deployment's status from its live pods.
+// status computes the Deployment's status from the pods in r.live.
 func (r *rollout) status() {
 	live, old := r.live, &r.Deployment.Status
 	st := spec.DeploymentStatus{

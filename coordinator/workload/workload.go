@@ -1,6 +1,6 @@
-// Package workload is the Deployment controller. Decide returns the pods to create and delete, the revisions to keep, and the new
-// status. It does no I/O, and package leader writes the result. There are no ReplicaSets: each pod has a label with the hash of
-// its template.
+// Package workload is the Deployment controller. Decide returns the pods to create and delete, the changes to the rollout
+// history, and the new status. It does no I/O, and package leader writes the result. There are no ReplicaSets: each pod has a
+// label with the hash of its template.
 package workload
 
 import (
@@ -19,8 +19,10 @@ const minLife = 10 * time.Second
 // Pod is a Deployment's pod with its current state.
 type Pod struct {
 	*spec.Pod
-	// Ready is the pod's Ready condition. Bound is true if the pod has a node.
-	Ready, Bound bool
+	// Ready is the pod's Ready condition.
+	Ready bool
+	// Bound is true if the pod has a node.
+	Bound bool
 	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
 	Phase      spec.Phase
@@ -31,11 +33,11 @@ type Decision struct {
 	// Create contains the new pods. The caller sets their UID and creation time.
 	Create []*spec.Pod
 	Delete []*spec.Pod
-	// Remove is set when the Deployment is being deleted and its last pod has gone.
+	// Remove tells the caller to remove the Deployment from the store. It is set when a deleted Deployment has no pods left.
 	Remove bool
 	// Record is a Deployment revision to store, or nil. The caller must store it before making any other change.
 	Record *spec.DeploymentRevision
-	// Forget lists the revisions that exceed the history limit. The caller deletes them.
+	// Forget lists the Deployment revisions that exceed revisionHistoryLimit. The caller deletes them.
 	Forget []*spec.DeploymentRevision
 	Status spec.DeploymentStatus
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
@@ -47,7 +49,7 @@ type Input struct {
 	*spec.Deployment
 	// Pods contains all pods of the Deployment, including terminating ones.
 	Pods []Pod
-	// History contains the stored revisions in any order.
+	// History contains the stored Deployment revisions in any order.
 	History []*spec.DeploymentRevision
 	// RestartsDeferred explains why the restart limiter defers restarts. It is empty if no restarts are deferred.
 	RestartsDeferred string
@@ -92,11 +94,11 @@ type rollout struct {
 	Input
 	hash               string
 	surge, unavailable int
-	// live contains the pods that are neither terminating nor finished.
+	// live contains the pods that are not terminating. It omits finished pods once they are due for replacement.
 	live []Pod
-	// gone contains the pods that this decision deletes.
+	// gone contains the pods that are already in out.Delete.
 	gone map[*spec.Pod]bool
-	// newest is the latest revision, or nil. A paused Deployment creates pods from it.
+	// newest is the latest Deployment revision, or nil. A paused Deployment creates pods from its template.
 	newest *spec.DeploymentRevision
 	out    Decision
 }
@@ -107,7 +109,7 @@ func (r *rollout) want() int { return int(r.Spec.Replicas) }
 func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
 // available reports whether a pod has been ready for at least minReadySeconds. If the pod became ready more recently, the method
-// schedules a recheck.
+// updates Decision.Recheck.
 func (r *rollout) available(p Pod) bool {
 	if !p.Ready {
 		return false
@@ -159,7 +161,7 @@ func (r *rollout) delete(p Pod) {
 	}
 }
 
-// remaining counts the live pods that match the filter and are not deleted by this decision. A nil filter matches all pods.
+// remaining counts the pods in r.live that match the filter and have not been chosen for deletion. A nil filter matches all pods.
 func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
@@ -193,7 +195,7 @@ func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
 	// As in Kubernetes, old pods and available new pods must add up to at least minAvailable. This sum includes unavailable old
-	// pods, because they might recover. They are still the first pods to be deleted.
+	// pods, because they might recover. If the sum allows deletions, the unavailable old pods are deleted first.
 	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
@@ -243,7 +245,7 @@ func (r *rollout) recreate() {
 }
 
 // scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It creates missing pods from the
-// newest recorded revision.
+// newest template in the rollout history.
 func (r *rollout) scalePaused() {
 	fresh, stale := r.partition()
 	all := slices.Concat(stale, fresh)
@@ -350,7 +352,7 @@ func (r *rollout) deletionOrder(a, b Pod) int {
 	)
 }
 
-// createPod adds a new pod from a template to the decision.
+// createPod builds a pod from a template and adds it to Decision.Create.
 func (r *rollout) createPod(hash string, t *spec.PodTemplate) {
 	labels := maps.Clone(t.Labels)
 	if labels == nil {

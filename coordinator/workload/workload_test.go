@@ -264,7 +264,8 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// The counts of updated and ready pods are both 1, so the rollout looks complete. It is not complete, because two pods exist.
+	// The new pod is updated and the old pod is ready, so both counts equal the one desired replica. The rollout is still not
+	// complete, because the old pod exists.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}

@@ -28,9 +28,12 @@ import (
 type ClientConfig struct {
 	// Endpoints lists URLs of the form http://HOST:PORT or https://HOST:PORT. All must use the same scheme.
 	Endpoints []string
-	// CA, Cert and Key are paths of PEM files for https. CA verifies the servers and defaults to the system roots. Cert and Key
-	// are the client's credentials.
-	CA, Cert, Key string
+	// CA is the path of a PEM file with the certificates that verify https servers. The default is the system roots.
+	CA string
+	// Cert is the path of the client's PEM certificate for https.
+	Cert string
+	// Key is the path of the PEM private key for Cert.
+	Key string
 	// User and PasswordFile enable etcd authentication. Trailing newlines in the file are ignored.
 	User, PasswordFile string
 	Codec              Codec
@@ -38,8 +41,10 @@ type ClientConfig struct {
 }
 
 const (
-	// tryTimeout limits one connection attempt. retryPause is the delay between attempts.
-	tryTimeout, retryPause = 5 * time.Second, time.Second
+	// tryTimeout limits one connection attempt.
+	tryTimeout = 5 * time.Second
+	// retryPause is the delay between connection attempts.
+	retryPause = time.Second
 	// warnInterval is how often Connect logs that the cluster is unreachable.
 	warnInterval = 30 * time.Second
 )

@@ -12,7 +12,7 @@ const copyPage = 64
 
 // Raw is an encoded record as stored in etcd.
 type Raw struct {
-	// Key is relative to the root prefix.
+	// Key is relative to the store's root, such as "pods/default/web".
 	Key   string
 	Value []byte
 	// Revision, Created and Version are etcd's ModRevision, CreateRevision and Version.

@@ -34,7 +34,7 @@ func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
 		if string(r.Value) != "old" || r.Revision > at || !strings.HasPrefix(r.Key, "pods/default/") || r.Version != 1 {
 			t.Errorf("%+v in a copy of revision %d", r, at)
 		}
-		if got++; got%copyPage == 1 { // write between two pages of the copy
+		if got++; got%copyPage == 1 { // write between two read requests of Copy
 			put(fmt.Sprintf("%spods/default/%04d", root, n-1), "new")
 			put(fmt.Sprintf("%spods/default/%04d-new", root, got), "new")
 		}

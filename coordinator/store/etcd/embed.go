@@ -31,10 +31,11 @@ import (
 // startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
-// etcd is normally ready after 0.1 s. If it is still not ready after fillPause, its Raft log may have a gap. The function fillLog
-// then fills the gap in batches of fillBatch entries.
+// These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
+	// fillPause is the delay before each check of the Raft log. A healthy etcd is ready sooner, after about 0.1 s.
 	fillPause = 500 * time.Millisecond
+	// fillBatch is the maximum number of Raft entries to append at a time.
 	fillBatch = 1000
 )
 

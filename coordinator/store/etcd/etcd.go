@@ -37,9 +37,11 @@ const (
 	requestTimeout = 10 * time.Second
 	// reclaimTimeout limits Reclaim, except for the defragmentation, which cannot be interrupted.
 	reclaimTimeout = 2 * time.Minute
-	// listPage is the number of records per request when List reads from an external etcd. embeddedPage is the same for the
-	// embedded etcd. Both are large, because etcd counts all remaining keys on every request.
-	listPage, embeddedPage = 20_000, 100_000
+	// listPage is the number of records per request when List reads from an external etcd. It is large, because etcd counts all
+	// remaining keys on every request.
+	listPage = 20_000
+	// embeddedPage is like listPage, but for the embedded etcd.
+	embeddedPage = 100_000
 	// decodeBatch is the number of records that one goroutine decodes.
 	decodeBatch = 1000
 )
@@ -175,8 +177,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns a substitute for a record that cannot be decoded. It returns nil if a substitute would be unsafe: either
-// the record affects where pods run, or users cannot write the record again.
+// placeholder returns a substitute for a record that cannot be decoded, or nil if a substitute would be unsafe. Only ConfigMaps,
+// Secrets and events have substitutes. They do not affect where pods run, and can be replaced.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -231,7 +233,7 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 			prefixes = append(prefixes, root+string(f)+"/")
 		}
 	}
-	// Decode each page in parallel while the next one is read.
+	// Decode each batch of records in parallel while the next one is read.
 	var chunks [][]store.Record
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
@@ -259,8 +261,8 @@ func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error
 	return err
 }
 
-// read lists the keys under the prefixes and passes each page to the callback. It reads all pages at the same revision, and
-// returns that revision.
+// read lists the keys under the prefixes, and passes them to the callback in pages of the given size. It reads all pages at the
+// same revision, and returns that revision.
 func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
 	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
@@ -530,8 +532,8 @@ func (s *Store) Writable(ctx context.Context) error {
 	return nil
 }
 
-// UsedBytes returns how much of its quota an embedded store uses. Free pages are normally not counted, because etcd reuses them.
-// They are counted once the store has become read-only.
+// UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is normally not counted,
+// because etcd reuses it. It is counted once the store has become read-only.
 func (s *Store) UsedBytes() int64 {
 	if len(s.server.Server.Alarms()) > 0 {
 		return s.server.Server.Backend().Size()

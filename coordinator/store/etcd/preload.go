@@ -29,12 +29,13 @@ import (
 // afterwards.
 type preload struct {
 	codec Codec
-	// revision is the latest revision in the file. The index of the last Raft entry applied to the file is in preload.applied.
+	// revision is the latest revision in the database file.
 	revision int64
-	applied  uint64
-	seed     maphash.Seed
-	index    map[uint64]int32 // position in entries, by hash of the key
-	entries  []rawEntry
+	// applied is the index of the last Raft entry that was applied to the database file.
+	applied uint64
+	seed    maphash.Seed
+	index   map[uint64]int32 // position in entries, by hash of the key
+	entries []rawEntry
 	// records contains the decoded entries. Deleted and unrecognized keys have the zero Record.
 	records []store.Record
 
@@ -55,16 +56,16 @@ var (
 	errPreloadUnusable = errors.New("the preloaded records are missing or out of date")
 )
 
-// blockBytes is the size of the buffers into which entries are copied.
+// blockBytes is the size of the buffers into which readFile copies the database's contents.
 const blockBytes = 1 << 20
 
 // revisionBytes is the length of an encoded revision. A tombstone has one more byte.
 const revisionBytes = 17
 
-// readFile copies the entries of a database file and starts to decode them in the background. etcd must not have the file open.
-// readFile visits every page, so it reports corruption as ErrDamaged before etcd starts.
+// readFile copies the keys and values from etcd's database file, and starts to decode them in the background. etcd must not have
+// the file open. readFile walks the whole database, so it reports corruption as ErrDamaged before etcd starts.
 func readFile(path string, codec Codec) (_ *preload, err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt page can point outside the mapped file
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt database can point outside the mapped file
 	defer func() {
 		if p := recover(); p != nil { // bbolt reports corruption by panicking
 			err = fmt.Errorf("%s is %w: %v", path, store.ErrDamaged, p)
@@ -90,7 +91,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // the latest revision may have no entry left after a compaction
+				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // a compaction may have removed the write with the latest revision
 			}
 		}
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
@@ -137,7 +138,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 	return f, nil
 }
 
-// pageOf returns the number of the memory page that contains a key of the mapped file.
+// pageOf returns the number of the memory page that contains key, which points into the memory-mapped database file.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
 // findable reports whether a normal lookup finds the key. Such a lookup depends on the inner pages of the B+ tree, which may be corrupt.
@@ -252,7 +253,7 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
 	if max(begun, done) > f.revision {
-		return nil, 0, errPreloadUnusable // a compaction may have hidden deletions made after the preload
+		return nil, 0, errPreloadUnusable // a key may have been deleted since the preload, and a compaction erases deletions
 	}
 	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)
 	for n := range revisions {

@@ -27,9 +27,11 @@ const (
 // Call describes an intercepted call.
 type Call struct {
 	Op Op
-	// Key is set for Get. Txns is set for Commit and CommitEach. Lease is set for KeepAlive and Revoke.
-	Key   store.Key
-	Txns  []store.Txn
+	// Key is set for Get.
+	Key store.Key
+	// Txns is set for Commit and CommitEach.
+	Txns []store.Txn
+	// Lease is set for KeepAlive and Revoke.
 	Lease store.LeaseID
 }
 
