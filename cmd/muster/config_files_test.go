@@ -22,7 +22,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/")
 
-// A configFile describes an example file in deploy/. The field "given" lists the settings that the user must fill in.
+// A configFile describes an example file in deploy/. The field "given" lists the settings that are not commented out, as name and value.
 type configFile struct {
 	command string
 	head    string

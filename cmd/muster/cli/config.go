@@ -28,7 +28,7 @@ func (f ConfigFlags) Path(env Env) (path string, named bool) {
 	return cmp.Or(path, env.DefaultConfigPath()), path != ""
 }
 
-// ContextName returns the name of the selected context, or "" for the current context of the file.
+// ContextName returns the value of --context or MUSTER_CONTEXT. If it returns "", the client config's current context applies.
 func (f ConfigFlags) ContextName(env Env) string {
 	return cmp.Or(f.Context, env.Getenv("MUSTER_CONTEXT"))
 }

@@ -125,9 +125,9 @@ func (o *options) report(obj object, err error) {
 	}
 }
 
-// maxConcurrentWrites limits the number of objects that are written in parallel. The store commits parallel writes with a single
-// disk sync, so a high limit means fewer commits. That matters because commits are slow while the first pods are starting on the
-// same machine.
+// maxConcurrentWrites limits the number of objects that are written in parallel. The limit is high because the store commits
+// parallel writes with a single disk sync. Later syncs can be slow, because the first pods may already be starting on the
+// coordinator's machine.
 const maxConcurrentWrites = 256
 
 // batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind and
@@ -144,9 +144,9 @@ func batchSize(objects []object) int {
 	return len(objects)
 }
 
-// inOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It then calls take(i,
-// result) in ascending order of i, as the results arrive. If take returns false, no further calls start. inOrder returns after
-// all started calls have finished.
+// inOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It passes each result to
+// the second callback, in ascending order of i. If that callback returns false, no further calls start. inOrder returns after all
+// started calls have finished.
 func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {
@@ -281,7 +281,7 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
-	if n := len(warnings); out.node == "" && n > 0 { // the last warning is the scheduler's reason
+	if n := len(warnings); out.node == "" && n > 0 { // the last warning explains why no node fits
 		out.err, out.warnings = &unschedulableError{warnings[n-1]}, warnings[:n-1]
 	}
 	return out, applied

@@ -177,7 +177,7 @@ func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 	}
 }
 
-// realShell returns a shell for a new real coordinator.
+// realShell starts a real coordinator and returns a shell whose commands connect to it.
 func realShell(t *testing.T) *shell {
 	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
 	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
@@ -206,7 +206,7 @@ func TestReplaceChangesEveryImmutableField(t *testing.T) {
 			{c.to, "", "apply with --replace\n"},
 			{c.to, "--replace --dry-run=server", " replaced (server dry run)\n"},
 		}
-		if c.kind != "Pod" && c.kind != "Deployment" { // only a leader can delete these kinds, and this test runs no leader
+		if c.kind != "Pod" && c.kind != "Deployment" { // deleting a Pod or Deployment needs a leader, and this test runs none
 			steps = append(steps, step{c.to, "--replace", " replaced\n"}, step{c.to, "", " unchanged\n"})
 		}
 		for _, step := range steps {

@@ -28,7 +28,7 @@ type shell struct {
 	env map[string]string
 }
 
-// newShell returns a shell whose client config points to f. If f is nil, there is no client config.
+// newShell returns a shell whose commands connect to the fake coordinator f. If f is nil, there is no client config.
 func newShell(t *testing.T, f *fake) *shell {
 	t.Helper()
 	s := &shell{t, map[string]string{"HOME": t.TempDir()}}

@@ -129,7 +129,7 @@ func sortItems(items []item, path *jsonPath) error {
 	return nil
 }
 
-// rankOf returns the sort key of a value. The rank orders the types: missing values, numbers, times, and then text.
+// rankOf returns the sort key of a JSON value. The first result orders the types: missing values, numbers, times, and then text.
 func rankOf(v any) (rank int, number float64, at time.Time, text string) {
 	switch v := v.(type) {
 	case nil:
@@ -158,9 +158,12 @@ type fieldTerm struct {
 	not   bool
 }
 
-// fieldsToSelect lists the fields that --field-selector supports for all kinds with metadata. podFieldsToSelect lists the
-// additional fields for pods.
-var fieldsToSelect, podFieldsToSelect = []string{"metadata.name", "metadata.namespace"}, []string{"spec.nodeName", "status.phase"}
+var (
+	// fieldsToSelect lists the fields that --field-selector supports for all kinds with metadata.
+	fieldsToSelect = []string{"metadata.name", "metadata.namespace"}
+	// podFieldsToSelect lists the fields that --field-selector supports only for pods.
+	podFieldsToSelect = []string{"spec.nodeName", "status.phase"}
+)
 
 // parseFields parses a comma-separated list of FIELD=VALUE, FIELD==VALUE and FIELD!=VALUE.
 func parseFields(text string) ([]fieldTerm, error) {
@@ -181,7 +184,7 @@ func parseFields(text string) ([]fieldTerm, error) {
 	return terms, nil
 }
 
-// checkFields returns an error if a term uses a field that the kind does not support.
+// checkFields returns an error if --field-selector uses a field that the kind does not support.
 func checkFields(k *objectType, terms []fieldTerm) error {
 	supported := fieldsToSelect
 	if k == podKind {
@@ -198,7 +201,7 @@ func checkFields(k *objectType, terms []fieldTerm) error {
 	return nil
 }
 
-// matchFields reports whether the item satisfies all terms.
+// matchFields reports whether the object satisfies all conditions of --field-selector.
 func matchFields(i *item, terms []fieldTerm) (bool, error) {
 	if len(terms) == 0 {
 		return true, nil

@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// envDiff is the environment variable with a command that replaces the built-in diff.
+// envDiff names the environment variable with which users can replace the built-in diff by another command.
 const envDiff = "MUSTER_EXTERNAL_DIFF"
 
 // Exit statuses of "muster diff", as in kubectl.
@@ -62,7 +62,7 @@ of the live and the applied objects as arguments, and determines the exit status
 	return cmd
 }
 
-// comparison contains the YAML of an object before and after "muster apply". For a new object, the first version is empty.
+// comparison contains the YAML of an object before and after "muster apply". For a new object, the field "live" is empty.
 type comparison struct {
 	// name has the form KIND.NAMESPACE.NAME, or KIND.NAME for a cluster-wide object.
 	name          string
@@ -137,7 +137,7 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 // userFields returns an object as generic JSON without its server-set fields.
 func userFields(value any) (any, error) {
 	if u, ok := value.(unreadable); ok {
-		return nil, u.explain() // an approximation could hide a difference
+		return nil, u.explain() // this client can't fully decode the object, so the diff could miss a change
 	}
 	object, err := genericJSON(value)
 	if err != nil {

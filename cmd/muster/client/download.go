@@ -22,8 +22,8 @@ func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 	return t.next.RoundTrip(req)
 }
 
-// download reads a manifest from a URL. The name of the returned source is the URL without its user and query parts, because they
-// may contain credentials.
+// download reads a manifest from a URL. It names the manifest after the URL, but omits the user and query parts, which may
+// contain credentials.
 func download(ctx context.Context, transport http.RoundTripper, address string) (source, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// drainInterval is the time between eviction rounds. Tests shorten it.
+// drainInterval is the pause before "muster drain" checks the node again and retries evictions. Tests shorten it.
 var drainInterval = time.Second
 
 type drainFlags struct {
@@ -119,9 +119,9 @@ func (d *drain) cordon(ctx context.Context) error {
 
 // remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
 type remaining struct {
-	// Each pod is in one of three groups: it is being evicted (leaving), a disruption budget protects it (refused), or the user
-	// must act (stuck).
-	leaving, refused, stuck map[string]string
+	leaving map[string]string // pods that are being evicted
+	refused map[string]string // pods that a disruption budget protects
+	stuck   map[string]string // pods that can't be evicted until the user acts
 }
 
 func (l remaining) all() map[string]string {
@@ -283,7 +283,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 		return nil
 	case why == reason.Finished: // the pod finished after it was listed, so it stays
 		return nil
-	case why == "REVISION_CONFLICT": // retry in the next round
+	case why == "REVISION_CONFLICT": // the next call of evictAll tries again
 		l.leaving[name] = "pod " + name + " is changing"
 		return nil
 	case why == reason.DisruptionBudget:

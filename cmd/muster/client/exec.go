@@ -75,7 +75,7 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 	if err := in.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	first, err := stream.Recv() // fails if the command cannot start
+	first, err := stream.Recv() // fails if the coordinator rejects the request
 	if err != nil {
 		return o.execError(ctx, c, start, err)
 	}

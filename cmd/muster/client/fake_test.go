@@ -61,26 +61,27 @@ type fake struct {
 	budgets     map[string]*musterv1.PodDisruptionBudget
 	// evict, if set, may reject an eviction. An accepted eviction deletes or moves the pod after deleteAfter.
 	evict func(*musterv1.Pod) error
-	// leaving has the pods whose eviction is in progress.
+	// leaving is the set of pods whose eviction is in progress.
 	leaving     map[*musterv1.Pod]bool
 	podUsages   []*musterv1.PodUsage
 	nodeUsages  []*musterv1.NodeUsage
 	probeUsages []*musterv1.ProbeUsage
 	// synced, if set, is called after a Deployment watch has sent its initial list.
 	synced func()
-	// follow lists the responses that WatchProbeResults sends. followEnd is the error that it returns afterwards.
-	follow    []*musterv1.WatchProbeResultsResponse
+	// follow lists the responses that WatchProbeResults sends.
+	follow []*musterv1.WatchProbeResultsResponse
+	// followEnd is the error that WatchProbeResults returns after its last response.
 	followEnd error
 	status    *musterv1.GetStatusResponse
 	// deleteAfter is the delay until a deleted object disappears. A negative value means never.
 	deleteAfter time.Duration
 	// changed is closed and replaced with every change.
 	changed chan struct{}
-	// calls records all requests.
+	// calls records the requests of all unary calls and of WatchProbeResults.
 	calls []proto.Message
 	// cut is the number of watches to break, as if the coordinator had restarted.
 	cut int
-	// conflicts makes the next pod writes fail with a revision conflict. It is the number of failures left.
+	// conflicts is the number of UpdatePod calls that will still fail with a revision conflict.
 	conflicts int
 	wg        sync.WaitGroup
 }
@@ -99,7 +100,7 @@ func newFake() *fake {
 	}
 }
 
-// start serves the fake over TLS on loopback and returns a client context for it.
+// start serves the fake over TLS on loopback and returns the address and credentials for a client.
 func (f *fake) start(t testing.TB) clientconfig.Context {
 	t.Helper()
 	ca, caKey := certificate(t, nil, nil)
@@ -171,7 +172,7 @@ func (f *fake) record(ctx context.Context, req any, _ *grpc.UnaryServerInfo, han
 	return handler(ctx, req)
 }
 
-// called returns the requests of one type.
+// called returns the requests of type T that f has received.
 func called[T proto.Message](f *fake) []T {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,14 +205,14 @@ func namespaceOr(ns string) string {
 	return ns
 }
 
-// changedLocked wakes the watches.
+// changedLocked increments the revision and wakes all watches. The caller holds f.mu.
 func (f *fake) changedLocked() {
 	f.revision++
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
 
-// locked calls a function while it holds the fake's mutex.
+// locked calls the function with f.mu held.
 func (f *fake) locked(what func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -239,7 +240,7 @@ func chosen(m *musterv1.ObjectMeta, namespace, name, selector string) bool {
 	return (namespace == "" || namespace == m.GetNamespace()) && (name == "" || name == m.GetName()) && matches(selector, m.GetLabels())
 }
 
-// podsLocked returns copies of the pods that match q, by key.
+// podsLocked returns copies of the pods that match q, keyed by "namespace/name".
 func podsLocked(f *fake, q *musterv1.PodFilter) map[string]*musterv1.Pod {
 	found := map[string]*musterv1.Pod{}
 	for key, p := range f.pods {
@@ -757,7 +758,7 @@ func (f *fake) UpdateNode(_ context.Context, r *musterv1.UpdateNodeRequest) (*mu
 	for i, n := range f.nodes {
 		if n.GetMeta().GetName() == r.GetNode().GetMeta().GetName() {
 			f.nodes[i] = r.GetNode()
-			labels := maps.Clone(n.GetFacts().GetLabels()) // the API cannot change labels that the agent sets
+			labels := maps.Clone(n.GetFacts().GetLabels()) // the API cannot remove labels that the agent sets
 			if labels == nil {
 				labels = map[string]string{}
 			}
@@ -867,8 +868,8 @@ func seconds(n float64) *durationpb.Duration {
 
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(time.Now().Add(-d)) }
 
-// minutesAgo returns a time slightly more than n minutes ago. Tables show its age as n minutes for the next 55 seconds. n must be
-// at least 10.
+// minutesAgo returns the time n minutes and 5 seconds ago, so tables show an age of n minutes for the next 55 seconds. n must be
+// at least 10, because tables show smaller ages with seconds.
 func minutesAgo(n int) *timestamppb.Timestamp {
 	return ago(time.Duration(n)*time.Minute + 5*time.Second)
 }

@@ -54,8 +54,9 @@ type getFlags struct {
 	labels                               []string
 	sortBy, fields                       string
 	container, kind, involved            string
-	// terms is the parsed value of --field-selector, and order is the parsed value of --sort-by.
+	// terms is the parsed value of --field-selector.
 	terms []fieldTerm
+	// order is the parsed value of --sort-by.
 	order *jsonPath
 }
 

@@ -104,7 +104,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 		o.outputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if cmd.Flags().Changed("node") && len(nodes) == 0 { // an empty value, such as an unset variable, must not select all nodes
+		if cmd.Flags().Changed("node") && len(nodes) == 0 { // for example, --node "$UNSET" must not select all nodes
 			return cli.Usagef("--node: must not be empty")
 		}
 		p, err := newPrinter(o.env, o.output)

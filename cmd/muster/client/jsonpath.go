@@ -43,7 +43,7 @@ func (p *jsonPath) Print(w io.Writer, text []byte, asJSON bool) error {
 	}
 	p.printer.EnableJSONOutput(asJSON)
 	if err := p.printer.PrintObj(&object, w); err != nil {
-		// The rest of the printer's error is a dump of the object, which may be a Secret.
+		// Cut off the end of the error message. It is a dump of the object, which may be a Secret.
 		message, _, _ := strings.Cut(err.Error(), ". Printing more information")
 		return errors.New(message)
 	}

@@ -21,7 +21,7 @@ type item struct {
 	uid             string
 	// object is the API object. It is nil for the types in views.go, such as probes and failovers.
 	object kind.Message
-	// cells has one entry per column of the kind, including wide columns.
+	// cells is the object's table row, including the columns that only "-o wide" shows.
 	cells []string
 	// value returns the object as "-o json" prints it.
 	value func() any
@@ -56,7 +56,7 @@ type query struct {
 // change is one event of a watch.
 type change struct {
 	what musterv1.ChangeType
-	// item is empty for a SYNCED event.
+	// item is the changed object. It is empty for a SYNCED event, which marks the end of the initial list.
 	item item
 	// revision is the revision from which the watch can resume. It is 0 if the watch cannot be resumed.
 	revision int64
@@ -65,11 +65,13 @@ type change struct {
 // objectType describes a TYPE argument of a command. It is either a kind that is declared in internal/kind, or one of the
 // read-only types in views.go.
 type objectType struct {
-	// title is the name in the API. singular and plural are the names on the command line.
-	title, singular, plural string
-	short                   []string
-	namespaced              bool
-	columns                 []kind.Column
+	// title is the type's name in the API, such as "Pod".
+	title string
+	// singular and plural are the type's names on the command line.
+	singular, plural string
+	short            []string
+	namespaced       bool
+	columns          []kind.Column
 	// declared is the kind's declaration in internal/kind. It is nil for the types in views.go, which instead set listFunc and
 	// optionally watchFunc.
 	declared  *kind.Kind

@@ -15,8 +15,8 @@ import (
 
 // This file converts API messages to their Kubernetes form, through internal/wire and internal/manifest.
 
-// unreadable is used in place of an API message that cannot be converted exactly to its Kubernetes form. MarshalJSON encodes the
-// approximation, and fails if the approximation is nil.
+// unreadable stands for an API object that this client cannot convert exactly to its Kubernetes form. MarshalJSON encodes an
+// approximate version of the object, and fails if there is none.
 type unreadable struct {
 	err error
 	// approximation is a version of the object in which unknown enum values are replaced with defaults. It may be nil.

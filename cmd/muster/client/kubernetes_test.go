@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// everything is a Pod manifest that sets all supported fields.
+// everything is a Pod manifest that sets most of the supported fields.
 const everything = `
 apiVersion: v1
 kind: Pod
@@ -57,7 +57,7 @@ spec:
     startupProbe: {tcpSocket: {port: 80}, initialDelaySeconds: 1, timeoutSeconds: 5, failureThreshold: 6}
 `
 
-// rolling is a manifest that sets all rollout fields of a Deployment.
+// rolling is a manifest with Deployments that set all rollout fields, and with PodDisruptionBudgets.
 const rolling = `
 apiVersion: apps/v1
 kind: Deployment

@@ -19,7 +19,7 @@ import (
 // metaField describes the metadata map that a command edits: the labels or the annotations.
 type metaField struct {
 	verb, noun, plural string
-	// done is the verb that is printed for a changed object.
+	// done is the word that is printed for a changed object, such as "labeled".
 	done string
 	of   func(*musterv1.ObjectMeta) *map[string]string
 	// check returns the reason why a key or value is invalid, or "". For a removal, value is empty.

@@ -114,8 +114,8 @@ func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest
 	return found, bad, nil
 }
 
-// readManifests returns the valid objects of the manifests. It prints all warnings and field errors. The second result reports
-// whether it printed an error.
+// readManifests returns the valid objects of the manifests. It prints all warnings and field errors. The second result is true if
+// an error was printed.
 func (o *options) readManifests(ctx context.Context, files []string, opts manifest.Options) (objects []object, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {

@@ -39,7 +39,7 @@ import (
 
 var update = flag.Bool("update", false, "update the golden files in testdata")
 
-// apiStubs replaces the leader, sessions and tokens behind the real API. No node is connected, and pods with the node selector
+// apiStubs stands in for the Leader, Sessions and Tokens of api.Deps. No node is connected, and pods with the node selector
 // "nowhere" are unschedulable.
 type apiStubs struct{}
 
@@ -85,7 +85,7 @@ func (apiStubs) Login(context.Context, string, string, []byte) (cert, ca []byte,
 	return nil, nil, store.ErrNotFound
 }
 
-// startReal serves the real API with an in-memory store on loopback, and returns a client context for it.
+// startReal serves the real API on loopback, with an in-memory store. It returns the address and credentials for a client.
 func startReal(t *testing.T) clientconfig.Context {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -135,7 +135,7 @@ func startReal(t *testing.T) clientconfig.Context {
 
 // wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is stdin.
 var wrong = []string{
-	// The command line.
+	// Mistakes on the command line.
 	"",
 	"gett pods",
 	"get",
@@ -198,7 +198,7 @@ var wrong = []string{
 	"status --context elsewhere",
 	"status --config nowhere.yaml",
 	"status --config gone.yaml",
-	// Manifests.
+	// Mistakes in manifests.
 	"apply",
 	"apply -f missing.yaml",
 	"apply -f empty",
@@ -237,7 +237,7 @@ var wrong = []string{
 	"diff -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: main, command: [other]}]}\n",
 }
 
-// stored has the objects that exist before the test.
+// stored is a manifest with a Pod and a Deployment. Tests apply it as their initial state.
 const stored = `
 apiVersion: v1
 kind: Pod
@@ -325,7 +325,7 @@ func hasNextStep(text string) bool {
 	return true
 }
 
-// everyKind has one object of each kind that can be applied.
+// everyKind is a manifest with one object of each kind that can be applied.
 const everyKind = stored + `---
 apiVersion: v1
 kind: Service

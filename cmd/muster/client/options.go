@@ -105,8 +105,8 @@ func (o *options) checkSelection(verb string, objects []objectName, all bool) er
 	return nil
 }
 
-// targets returns the objects that the user has selected by name, selector or manifest. The second result reports whether it
-// printed an error about a manifest.
+// targets returns the objects that the user has selected by name, selector or manifest. The second result is true if an error
+// about a manifest was printed.
 func (o *options) targets(
 	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
 ) (targets []objectRef, bad bool, err error) {

@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// maxForwarded limits the number of concurrent connections of one port-forward command. maxForwardedPorts limits the number
-	// of its ports.
-	maxForwarded      = 100
+	// maxForwarded limits the concurrent connections of one port-forward command.
+	maxForwarded = 100
+	// maxForwardedPorts limits the ports of one port-forward command.
 	maxForwardedPorts = 100
 	// forwardChunk is the maximum number of data bytes per message.
 	forwardChunk = 32 << 10
@@ -67,11 +67,11 @@ func forwardCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// portPair is a parsed [LOCAL:]REMOTE argument. The remote port is a number or a name. If "LOCAL:" is omitted, portPair.same is true.
+// portPair is a parsed [LOCAL:]REMOTE argument.
 type portPair struct {
-	local  int // 0 picks a free port
-	same   bool
-	remote string
+	local  int    // 0 picks a free port
+	same   bool   // "LOCAL:" was omitted, so the local port equals the remote port
+	remote string // a port number or name
 }
 
 func parseForwards(words []string) ([]portPair, error) {
@@ -127,7 +127,8 @@ func parseAddresses(words []string) (hosts []string, err error) {
 	return slices.Compact(hosts), nil
 }
 
-// resolveForward returns a running pod of the target t. For a Service, it also translates the ports into target ports.
+// resolveForward returns a running pod for t, which names a Pod, Deployment or Service. For a Service, it also translates the
+// ports into target ports.
 func (o *options) resolveForward(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
 	i, err := t.kind.find(ctx, c, o.namespace, t.name)
 	if err != nil {

@@ -32,7 +32,7 @@ type printer struct {
 	// format is the name of the format, without a "-file" suffix.
 	format string
 
-	yaml     printers.YAMLPrinter // separates the documents of a watch
+	yaml     printers.YAMLPrinter // reused, so that it prints "---" between the objects of a watch
 	path     *jsonPath
 	template *printers.GoTemplatePrinter
 	custom   []customColumn
@@ -104,7 +104,7 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 	return p.value(listValue(valuesOf(items, p.valueOf), revision))
 }
 
-// valueOf returns the value of an item, and prints a warning if the value is only an approximation.
+// valueOf returns an item as "-o json" prints it. It prints a warning if this client had to replace unknown values with defaults.
 func (p *printer) valueOf(i item) any {
 	v := i.value()
 	if u, ok := v.(unreadable); ok && u.approximation != nil {

@@ -12,7 +12,7 @@ import (
 
 const badPractices = "../../../deploy/examples/bad-practices"
 
-// onlyLive lists the rules that need a running pod.
+// onlyLive lists the lint rules that can only be checked on a running pod.
 var onlyLive = map[string]bool{"needs-credentials": true, "dear": true}
 
 func TestEachBadExampleTriggersItsRule(t *testing.T) {

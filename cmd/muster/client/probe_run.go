@@ -47,7 +47,7 @@ a loopback address. The exit status is 1 if a probe fails.`,
 	return cmd
 }
 
-// parseProbeHost returns the host of --address and whether it is a loopback address.
+// parseProbeHost parses the value of --address. The second result is true for "localhost" and for loopback addresses.
 func parseProbeHost(address string) (host string, here bool, err error) {
 	host = address
 	if bare, ok := strings.CutPrefix(address, "["); ok {

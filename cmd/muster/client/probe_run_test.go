@@ -16,7 +16,8 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// probedServers starts probe targets on loopback. HTTP returns 200 for /ok and otherwise 500. gRPC reports the service "up" as SERVING.
+// probedServers starts an HTTP and a gRPC server on loopback. The HTTP server returns 200 for /ok and 500 for other paths. The
+// gRPC server reports SERVING for the service name "up".
 func probedServers(t *testing.T) (httpPort, grpcPort int) {
 	t.Helper()
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

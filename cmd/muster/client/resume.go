@@ -35,7 +35,7 @@ one at a time, each after the previous one is live or the restart window has pas
 	return cmd
 }
 
-// resumeRestarts releases the deferred restarts of the named Deployments.
+// resumeRestarts lets the deferred liveness restarts of the named Deployments proceed.
 func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	names, err := deploymentNames("resume", args)
 	if err != nil {

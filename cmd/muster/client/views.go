@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 )
 
-// This file defines members, probes and failovers. "muster get" can list these types, although package kind does not declare them.
+// This file defines the read-only types for gossip members, probes and failovers. "muster get" can list them, although package
+// kind does not declare them.
 
 var memberKind = &objectType{
 	title: "Member", singular: "member", plural: "members",

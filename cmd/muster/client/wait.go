@@ -66,9 +66,11 @@ type waitSpec struct {
 	forWhat string
 	// once is true if --timeout is 0. The command then checks the condition once and does not wait.
 	once bool
-	// gone is true for --for=delete, and created is true for --for=create.
-	gone, created bool
-	// met is the condition for all other values of --for.
+	// gone is true for --for=delete.
+	gone bool
+	// created is true for --for=create.
+	created bool
+	// met reports whether an existing object satisfies --for.
 	met condition
 }
 
@@ -258,8 +260,8 @@ func (o *options) waitGroups(
 	return groups, order, nil
 }
 
-// run watches the group's objects until none of them is pending. A timeout is not an error here, because the caller reports the
-// objects that are still pending.
+// run watches the group's objects until each has met the condition or failed. A timeout is not an error here, because the caller
+// reports the remaining objects.
 func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
 	if g.over() {
 		return nil
@@ -316,7 +318,7 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	return nil
 }
 
-// synced is called after the watch has sent its initial list. A pending object that was not in the list is treated as nonexistent.
+// synced is called after the watch has sent its initial list. An awaited object that was not in the list is treated as nonexistent.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return

@@ -72,7 +72,7 @@ func (w *watcher) handle(ch change) error {
 		w.known[id] = true
 	}
 	switch {
-	case !ok && !had: // an object is printed one last time when it stops matching
+	case !ok && !had: // skip the object, unless it has just stopped matching --field-selector
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.item)
@@ -124,7 +124,8 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 			return false, nil
 		}
 		delete(known, id)
-		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may contain only the object's name
+		// Pass the last known version of the object, because a deletion event may contain only its name.
+		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was})
 	}
 	for pause := minBackoff; ; {
 		missing := maps.Clone(known) // known objects that the new watch has not reported yet
@@ -162,7 +163,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 		if isCode(err, codes.DeadlineExceeded) { // the deadline expired on the server before it expired here
 			return context.DeadlineExceeded
 		}
-		// A watch that stayed open this long was working, even if it received no changes. So reset the backoff.
+		// A watch that stayed open for longer than maxBackoff was working, even if it received no changes. So reset the backoff.
 		if open > maxBackoff {
 			lastContact, pause = time.Now(), minBackoff
 		}

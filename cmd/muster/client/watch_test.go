@@ -14,8 +14,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// streamed returns an object type with fake watches. Each argument is the script for one watch, which sends the entries and then
-// breaks. Any further watch fails. An entry is an event such as "ADDED web uid-1", or a pause such as "QUIET 1h".
+// streamed returns an objectType whose watches are fake. Each argument lists the steps of one watch: an event such as "ADDED web
+// uid-1", or a pause such as "QUIET 1h". A watch breaks after its last step. When all arguments are used up, new watches fail.
 func streamed(streams ...[]string) *objectType {
 	away := status.Error(codes.Unavailable, "the coordinator is away")
 	return &objectType{watchFunc: func(context.Context, *client, query, int64) (func() (change, error), error) {
@@ -45,7 +45,7 @@ func streamed(streams ...[]string) *objectType {
 	}}
 }
 
-// followed calls follow and collects the events, up to and including the given last event.
+// followed calls follow and returns the events as text. It stops after the event that equals the parameter last.
 func followed(t *testing.T, k *objectType, last string) (events []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

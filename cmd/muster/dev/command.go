@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server"
 )
 
-// leaseTTL is shorter than a coordinator's default, so that a demonstration of a failover takes less time.
+// leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. It is short, so that a failover is quick to demonstrate.
 const leaseTTL = "5s"
 
 // defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor HOME is usable.

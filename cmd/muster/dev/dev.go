@@ -52,8 +52,10 @@ type Config struct {
 	Dir string
 	// Nodes is the number of agents, 1 to MaxNodes.
 	Nodes int
-	// AgentFlags are extra arguments for every agent. CoordinatorFlags are extra arguments for the coordinator.
-	AgentFlags, CoordinatorFlags []string
+	// AgentFlags are extra arguments for every agent.
+	AgentFlags []string
+	// CoordinatorFlags are extra arguments for the coordinator.
+	CoordinatorFlags []string
 	// FreePorts makes the coordinator listen on arbitrary free ports, even if its default ports are available.
 	FreePorts bool
 	// Host is the command that starts a simulated host (see hosts.New). If it is set, [Machines] runs each server on a separate
@@ -67,7 +69,7 @@ type Config struct {
 	Color bool
 }
 
-// Apply applies manifest files to the cluster of the given client config.
+// Apply applies manifest files to a cluster. clientConfig is the path of the client config for that cluster.
 type Apply func(ctx context.Context, clientConfig string, files []string) error
 
 // Cluster is a coordinator and its agents, run as child processes.
@@ -75,7 +77,7 @@ type Cluster struct {
 	cfg            Config
 	apply          Apply
 	stdout, stderr *prefixWriter
-	// exited receives each child when it exits.
+	// exited receives each server process after it has exited.
 	exited   chan *child
 	children []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
@@ -135,8 +137,8 @@ func (d *Cluster) Run(ctx context.Context) error {
 	return errors.Join(runErr, d.stop(force))
 }
 
-// signals returns two contexts. The first OS signal cancels ctx, which starts a graceful shutdown. A second signal cancels the
-// force context, which skips the grace periods.
+// signals returns two contexts that OS signals cancel. The first signal cancels ctx, to start a graceful shutdown. The second
+// signal cancels force, to skip the grace periods.
 func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
 	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
@@ -223,7 +225,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	return d.watch(ctx)
 }
 
-// watch logs each child that exits, until ctx is canceled or no child is left.
+// watch logs the exit of each server. It returns nil when ctx is canceled, and an error when all servers have exited.
 func (d *Cluster) watch(ctx context.Context) error {
 	for left := len(d.children); left > 0; left-- {
 		select {
@@ -388,7 +390,8 @@ func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error))
 	}
 }
 
-// writeContext copies the coordinator's admin context to DIR/client.yaml and to Config.ContextFile, and returns it.
+// writeContext reads the admin's client context from the coordinator's data directory and returns it. It also saves it to
+// client.yaml in Config.Dir and, if set, to Config.ContextFile.
 func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(filepath.Join(d.dir("coordinator"), "client.yaml"))
 	if err != nil {
@@ -419,7 +422,7 @@ func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	return target, nil
 }
 
-// createToken creates one join token for all agents. It retries until the coordinator is the leader.
+// createToken creates one join token for all agents. It retries while the coordinator is unavailable.
 func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
 	return token, d.poll(ctx, d.children[0], func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -473,15 +476,15 @@ func (d *Cluster) checkRunning(p *child) error {
 	}
 }
 
-// These are the grace periods of the shutdown steps. Their sum must stay below 10 s, because "muster dev" must stop within that time.
+// These are the grace periods of Cluster.stop. Their sum must stay below 10 s, the time limit for stopping "muster dev".
 const (
 	agentStopTime       = 4 * time.Second
 	podStopTime         = 2 * time.Second
 	coordinatorStopTime = 2 * time.Second
 )
 
-// stop terminates the agents, then the pods, and then the coordinator. The agents come first, so that they do not restart
-// containers. Finally, it kills all remaining processes. If the context is canceled, the grace periods are skipped.
+// stop terminates the agents first, so that they do not restart containers. It then terminates the pods and the coordinator, and
+// kills all remaining processes. Canceling the context skips the grace periods.
 func (d *Cluster) stop(force context.Context) error {
 	agents := d.children
 	if len(d.children) > 0 {
@@ -621,8 +624,8 @@ func Kill(ctx context.Context, dir, node string) (int, error) {
 }
 
 // Cleanup removes the processes and the directory that a killed cluster has left behind. If contextFile is set, it also removes
-// the cluster's context from that file. It keeps files that muster did not create. It fails if "muster dev" is still running in
-// dir.
+// the cluster from that client config. It keeps entries of dir that muster did not create. It fails if "muster dev" is still
+// running in dir.
 func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err error) {
 	if _, err := os.Stat(dir); err != nil {
 		return 0, ignore(err, fs.ErrNotExist)

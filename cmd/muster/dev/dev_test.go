@@ -89,7 +89,7 @@ func runFake(how string, args []string) error {
 			return err
 		}
 		c := exec.Command(self, "container")
-		// The container starts a new session, like a daemon. Its environment identifies its pod.
+		// The container detaches with setsid, like a daemon. MUSTER_POD_DIR shows which pod it belongs to.
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		c.Env = append(os.Environ(), "MUSTER_POD_DIR="+args[2])
 		if err := c.Run(); err != nil {

@@ -40,8 +40,8 @@ type startedAgent struct {
 // already running.
 func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 
-// NewMachines validates cfg and returns a cluster that is not started yet. It uses only the fields Program, Dir, Nodes and Host.
-// The servers write their logs to the given writer.
+// NewMachines validates cfg and returns a cluster that is not started yet. It uses only cfg.Program, cfg.Dir, cfg.Nodes and
+// cfg.Host. The output of all servers goes to log.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	d, err := New(Config{
 		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, AgentFlags: []string{"--images", "ignore"}, FreePorts: true, Host: cfg.Host,
@@ -55,7 +55,7 @@ func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 // Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
 // after an error. Stop closes the connection.
 func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
-	m.drained.Go(func() { // servers are expected to exit in this test, so discard the notifications
+	m.drained.Go(func() { // ignore server exits, which are expected in this test
 		for range m.d.exited {
 		}
 	})
@@ -99,8 +99,8 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	return m.conn, m.d.waitForNodes(ctx, nodes)
 }
 
-// dialer returns gRPC options that open the connection from inside the coordinator's simulated host. This process has no route to
-// that host.
+// dialer returns gRPC options that dial from inside the coordinator's simulated host, because this process has no route to that
+// host. It returns nil if the servers use loopback.
 func (m *Machines) dialer() []grpc.DialOption {
 	if m.d.hosts == nil {
 		return nil
@@ -210,10 +210,10 @@ func (m *Machines) Cut(_ context.Context, node string, onFault func()) error {
 // Heal reconnects a node that Cut has disconnected.
 func (m *Machines) Heal(node string) error { return m.d.hosts.Heal(node) }
 
-// Boot starts the agent of a killed node with its old data directory.
+// Boot starts the agent of a killed node again. The agent reuses its data directory.
 func (m *Machines) Boot(node string) error { return m.start(node, "") }
 
-// restartAfter is the minimum time between two starts of an agent.
+// restartAfter is how long RestartExited waits, counted from an agent's last start, before it starts the agent again.
 const restartAfter = 500 * time.Millisecond
 
 // RestartExited acts like a service manager: it restarts agents that have exited unexpectedly. For example, an agent can exit

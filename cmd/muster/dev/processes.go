@@ -26,8 +26,8 @@ type process struct {
 	argv  []string
 }
 
-// role is the type of a process on a node. Processes are killed in the order of the constants below. Monitoring processes come
-// first, so that they cannot react when the others die.
+// role is the type of a process on a node. Processes are killed in ascending order of role. Agents, guards and supervisors thus
+// die before they can react to the death of a container.
 type role int
 
 const (
@@ -98,7 +98,7 @@ func subdirsOf(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone if the command line mentions none of the given data directories.
+// role classifies the process by its command line. It returns roleNone unless that is a muster command with a data directory in c.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -125,15 +125,15 @@ func (p process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod reports whether the process is part of a pod on one of the selected servers. It checks the environment variables.
-// Checking the parent is not enough: on a node without namespaces, a process can detach from its supervisor.
+// inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables.
+// Checking the parent is not enough: without PID namespaces, a process can detach from its supervisor.
 func (p process) inPod(c dirSet) bool {
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
 	if err != nil {
-		return false // the process belongs to another user
+		return false // the process has exited or belongs to another user
 	}
 	for v := range bytes.SplitSeq(env, []byte{0}) {
-		// For a container with an image, MUSTER_POD_DIR is a path inside the container and MUSTER_SANDBOX is the host path.
+		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container. MUSTER_SANDBOX then has the host path.
 		name, path, _ := strings.Cut(string(v), "=")
 		if (name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX") &&
 			slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
@@ -143,8 +143,8 @@ func (p process) inPod(c dirSet) bool {
 	return false
 }
 
-// hasLockOpen reports whether the lock file in dir is among the open files of the process. The PID file alone is not reliable,
-// because it may have been written in another PID namespace.
+// hasLockOpen reports whether the process has opened the lock file of the data directory dir. The PID file in dir is not reliable
+// by itself, because it may have been written in another PID namespace.
 func (p process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
@@ -157,7 +157,7 @@ func (p process) hasLockOpen(dir string) bool {
 	})
 }
 
-// pathSpellings returns up to three paths for dir: the given path, the absolute path, and the path with symlinks resolved.
+// pathSpellings returns the different ways to write the path dir: cleaned, absolute, and with symlinks resolved.
 func pathSpellings(dir string) []string {
 	dirs := []string{filepath.Clean(dir)}
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -231,8 +231,8 @@ func (p process) signal(s unix.Signal) error {
 
 const killTimeout = 10 * time.Second
 
-// kill repeatedly lists processes with the callback and sends them SIGKILL, until the list is empty. It returns the number of
-// killed processes.
+// kill calls find and sends SIGKILL to the processes that it returns. It repeats this until find returns none, for at most
+// killTimeout. It returns the number of killed processes.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()

@@ -102,7 +102,7 @@ func ingestProgress(cfg *loadtest.IngestConfig, p loadtest.IngestProgress) strin
 		return p.Activity
 	}
 	text := ""
-	if s.WarmUp || s.Run > 0 { // show no bar in the later phases of the fleet test, because their duration is unknown
+	if s.WarmUp || s.Run > 0 { // the later phases of the fleet test have no known duration, and so no progress bar
 		text = bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
 	text += fmt.Sprintf("run %d/%d  %s  %.0f results/s offered", p.Run, p.Runs, s.Phase, s.Offered/s.Seconds)
@@ -131,9 +131,9 @@ func (o *options) ingestFlags(cmd *cobra.Command, cfg *loadtest.IngestConfig, ma
 	o.outputFlag(cmd)
 }
 
-// selectCoordinator fills in the command lines of the test's child processes. If --config or --context is given, the test uses
-// that cluster's running coordinator. Environment variables alone never select a cluster. This protects real clusters from
-// accidental load.
+// selectCoordinator sets the command lines of the load test's child processes in cfg. With --config or --context, it also sets
+// cfg.External, so that the test uses a running coordinator. Environment variables alone never select a cluster, which protects
+// real clusters from accidental load.
 func (o *options) selectCoordinator(cfg *loadtest.IngestConfig) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.FleetArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}

@@ -153,7 +153,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	return cmd
 }
 
-// showPorts prints the address of each target.
+// showPorts prints the ports on which the servers of "muster loadtest target" listen.
 func showPorts(o *options, all []*loadtest.Listening) error {
 	ports, rows := map[string]int{}, [][]string{{"KIND", "ADDRESS"}}
 	for _, l := range all {

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// steadyGCPercent is the GOGC value of a running agent or coordinator. It is half of Go's default, which saves memory. The CPU
-// cost is very small, because the servers produce little garbage.
+// steadyGCPercent is the GOGC value of an agent, and of a coordinator after startup. It is half of Go's default, which saves
+// memory. The CPU cost is very small, because the servers produce little garbage.
 const steadyGCPercent = 50
 
 // ReduceGCPercent lowers the memory use of the process at a small CPU cost. It does nothing if GOGC is set.
@@ -29,12 +29,12 @@ func ReduceGCPercent(env cli.Env) {
 }
 
 const (
-	// startupGCPercent is the GOGC value while a coordinator loads its store and agents reconnect. Each collection scans all
-	// loaded data and delays the whole fleet, so collections should be rare.
+	// startupGCPercent is the GOGC value while a coordinator loads its store and agents reconnect. It is high, because each
+	// garbage collection scans all loaded data and delays the agents.
 	startupGCPercent = 200
-	// heapPerStoreByte is the peak heap size during startup, per byte of the store file.
+	// heapPerStoreByte is the ratio of the coordinator's peak heap size during startup to the size of etcd's database file.
 	heapPerStoreByte = 14
-	// minHugePageStore is the smallest store file, in bytes, for which huge pages are worthwhile.
+	// minHugePageStore is the size of etcd's database file, in bytes, from which huge pages are worthwhile.
 	minHugePageStore = 16 << 20
 )
 
@@ -43,14 +43,15 @@ type Heap struct {
 	Env cli.Env
 
 	mu sync.Mutex
-	// addr and size describe the address range for which huge pages were requested. addr is an integer, because a pointer would
-	// keep the garbage collector from reusing the range.
-	addr, size uintptr
+	// addr is the start of the memory range for which huge pages were requested. It is an integer, because a pointer would keep
+	// the garbage collector from reusing the range.
+	addr uintptr
+	// size is the length in bytes of the range at addr. It is 0 if no huge pages are requested.
+	size uintptr
 }
 
-// BeginStartup prepares the heap for loading a store of the given size in bytes. It requests huge pages, because Go and most
-// kernels do not use them by default. With normal 4 KiB pages, a third of the loading time of a large store is spent on page
-// faults.
+// BeginStartup prepares the heap for loading a store of the given size in bytes. It makes garbage collections rarer, unless GOGC
+// is set. For a large store, it also requests huge pages. With normal 4 KiB pages, page faults take a third of the loading time.
 func (h *Heap) BeginStartup(store int64) {
 	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(startupGCPercent)
@@ -86,7 +87,8 @@ func hugePagesOnRequest() bool {
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// EndStartup ends the startup tuning. It turns huge pages off again, because they would make freed heap memory resident.
+// EndStartup tunes the heap for low memory use. It calls ReduceGCPercent and turns huge pages off, because they would keep freed
+// heap memory in RAM.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
 	if h.size > 0 {

@@ -61,7 +61,7 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	before := resident(t)
 	const store = 64 << 20
 	h.BeginStartup(store)
-	if more := resident(t) - before; more > store && !testing.Short() { // skipped in race builds (-short), which need more memory
+	if more := resident(t) - before; more > store && !testing.Short() { // race builds need more memory, and run with -short
 		t.Errorf("%d bytes more are resident", more)
 	}
 	if !hugePagesOnRequest() {

@@ -15,16 +15,16 @@ const (
 	// saves CPU time, because Go's sysmon thread wakes up less often. With the default of 50 µs, these wakeups take a quarter of
 	// the agent's CPU time.
 	agentSlack = time.Millisecond
-	// envSlack is the environment variable that passes the original timer slack, in nanoseconds, to the re-executed agent. Pods
-	// run with that original value.
+	// envSlack is the environment variable in which RaiseTimerSlack saves the original timer slack, in nanoseconds, before it
+	// re-executes the agent. Pods run with that original value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value.
+// RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. It returns the original timer slack.
 //
-// Threads inherit their slack when they are created, so RaiseTimerSlack must re-execute the program. The first call then never
-// returns, and the call in the new program returns the result. If re-executing is impossible or unnecessary, RaiseTimerSlack
-// changes nothing and returns 0.
+// Threads inherit their slack when they are created, so RaiseTimerSlack re-executes the program and does not return. The new
+// program calls it again, and that call returns the result. If re-executing is impossible or unnecessary, RaiseTimerSlack changes
+// nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
