@@ -27,10 +27,10 @@ func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, true)
 }
 
-// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It swaps PATH and PATH.new and keeps
-// both files, which avoids allocating an inode. Existing files keep their mode.
+// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It writes PATH.new, swaps it with PATH,
+// and keeps both files, which avoids allocating an inode. Existing files keep their mode.
 //
-// Only the writer may read the file. Every second call overwrites the same inode, so another reader could see the content change
+// Only the writer may read the file. Later calls overwrite both files in place, so another reader could see the content change
 // while it has the file open.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix

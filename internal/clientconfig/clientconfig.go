@@ -41,10 +41,12 @@ type Context struct {
 	Server string `json:"server"`
 	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `json:"namespace,omitempty"`
-	// CA verifies the server. Certificate and Key authenticate the client. All three are PEM-encoded.
-	CA          string `json:"ca"`
+	// CA is the PEM-encoded certificate of the cluster's CA, which verifies the server.
+	CA string `json:"ca"`
+	// Certificate is the client's PEM-encoded certificate.
 	Certificate string `json:"certificate"`
-	Key         string `json:"key"`
+	// Key is the client's PEM-encoded private key.
+	Key string `json:"key"`
 }
 
 // Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
@@ -149,7 +151,7 @@ func (c *Config) Remove(name string) {
 	}
 }
 
-// TLS returns the mutual TLS 1.3 configuration of the context. It accepts any coordinator certificate signed by the CA,
+// TLS returns the mutual TLS 1.3 configuration for connecting to c.Server. It accepts any coordinator certificate signed by c.CA,
 // regardless of the server's address.
 func (c *Context) TLS() (*tls.Config, error) {
 	block, _ := pem.Decode([]byte(c.CA))
@@ -172,8 +174,8 @@ func (c *Context) TLS() (*tls.Config, error) {
 // window is the HTTP/2 flow control window, in bytes.
 const window = 4 << 20
 
-// Dial returns a connection to the context's server. The connection is established by the first RPC, and accepts messages of up
-// to 64 MiB. RPCs fail if the server is silent for 25 s. The caller must close the connection.
+// Dial returns a connection to c.Server. The connection is established by the first RPC, and accepts messages of up to 64 MiB.
+// RPCs fail if the server is silent for 25 s. The caller must close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conf, err := c.TLS()
 	if err != nil {

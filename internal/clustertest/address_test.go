@@ -73,7 +73,7 @@ func readGreeting(address string) error {
 	return err
 }
 
-// downtime returns the duration between the given start time and the last failure. It also reports whether the failures have stopped.
+// downtime returns the time from start to the last failed connection. It also reports whether the failures have stopped.
 func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// prometheusHost is a host without an agent, so that Prometheus is not affected by the faults.
+// prometheusHost is the simulated host that runs Prometheus. It has no agent, so the failures that the test injects do not affect it.
 const prometheusHost = "node-4"
 
 // The test uses the Prometheus configuration and alert rules in deploy/. It only shortens their intervals and "for" durations.
@@ -187,7 +187,7 @@ func startPrometheus(c *Cluster) *prometheus {
 	return p
 }
 
-// await waits until every query returns a series. It combines them into a single query, because each request starts a promtool process.
+// await waits until every query returns a time series. It combines the queries into one, because each request starts a promtool process.
 func (p *prometheus) await(queries ...string) {
 	p.c.t.Helper()
 	ask := func(query string) string {

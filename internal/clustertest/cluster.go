@@ -29,7 +29,7 @@ import (
 type Cluster struct {
 	// Dir contains each server's log and data directory.
 	Dir string
-	// LeaseTTL and AgentGrace are given to the coordinator.
+	// LeaseTTL and AgentGrace are the coordinator's --lease-ttl and --agent-grace.
 	LeaseTTL, AgentGrace time.Duration
 
 	t     testing.TB
@@ -75,7 +75,8 @@ func WithCoordinator(flags ...string) Option {
 	return func(c *Cluster) { c.coordinatorFlags = flags }
 }
 
-// WithImages enables container images on the agents. It also passes the given flags to the agents.
+// WithImages makes the agents run containers from their images. By default, the agents in tests ignore images and run host
+// programs. WithImages also passes the given flags to the agents.
 func WithImages(flags ...string) Option {
 	return func(c *Cluster) { c.agentFlags = append([]string{"--images", "run"}, flags...) }
 }
@@ -454,7 +455,7 @@ func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() boo
 			c.dump()
 			c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
 		}
-		// Most conditions start a process. Sleep longer after a slow check, so that parallel tests do not saturate the CPU.
+		// Most conditions run a CLI command. Sleep longer after a slow check, so that parallel tests do not saturate the CPU.
 		time.Sleep(max(20*time.Millisecond, 2*time.Since(asked)))
 	}
 }

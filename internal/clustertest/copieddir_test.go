@@ -61,7 +61,7 @@ func TestAgentOnCopiedDirectoryIsRejectedUntilOriginalStops(t *testing.T) {
 			t.Logf("cp: %v: %s", err, out)
 		}
 	}
-	copied("older") // this copy has no record of the pod
+	copied("older") // this copy is made before the pod exists
 	l := instanceLog{c.NewWriters("single")}
 	c.Apply(l.manifest("single"))
 	c.Eventually(20*time.Second, "the pod writes", func() bool { return l.count(t) == 1 })

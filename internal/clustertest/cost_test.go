@@ -103,7 +103,8 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 	return sum, pids
 }
 
-// attempts returns the total number of probe attempts. It assumes that no probe's result has ever changed.
+// attempts returns the total number of probe attempts. It counts consecutive equal results, so it is correct only if no probe's
+// result has ever changed.
 func (c *Cluster) attempts() (sum int) {
 	c.t.Helper()
 	var list struct {
@@ -178,8 +179,8 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	t.Logf("%v per attempt (n=%d): agent %v, supervisors %v (n=%d), containers %v; baseline %v (n=%d); overhead %v",
 		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside),
 		containers/time.Duration(done), alone, n, each-alone)
-	// A probe attempt should cost at most 20% more than its command, but the test tolerates 100%. A fixed time limit would not
-	// work, because the cost of starting a command varies by a factor of seven between machines.
+	// An exec probe should use at most 20% more CPU time than its command alone, but the test tolerates 100%. A fixed limit would
+	// not work, because the cost of starting a command varies by a factor of seven between machines.
 	if each > 2*alone {
 		t.Errorf("an attempt costs %v, more than twice as much as its command", each)
 	}

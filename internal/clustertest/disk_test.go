@@ -78,7 +78,7 @@ spec:
 		return err == nil && strings.Contains(out, "can't start pods: no space left on its data directory")
 	})
 
-	// Force a new session. The agent must persist the session number although its disk is full.
+	// Restart the coordinator to force a new session. The agent must save the new session's number although its disk is full.
 	c.Process("coordinator").Signal(syscall.SIGKILL)
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()

@@ -35,7 +35,7 @@ func (c *Cluster) containers(selector string) (ids []string) {
 }
 
 func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
-	Binary(t) // skip before starting etcd if there is no binary
+	Binary(t) // if MUSTER_BIN is not set, skip the test before etcd starts
 	t.Parallel()
 	db := etcdtest.Start(t, etcdtest.Config{TLS: true})
 	c := Start(t, 2, WithCoordinator("--etcd-endpoints", db.URL, "--etcd-ca", db.CA, "--etcd-cert", db.Cert, "--etcd-key", db.Key))

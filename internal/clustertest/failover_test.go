@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 )
 
-// rounds returns how often tests repeat a fault. The default is 2, and MUSTER_ROUNDS overrides it.
+// rounds returns how many times tests repeat a simulated failure. The default is 2, and MUSTER_ROUNDS overrides it.
 func rounds(t testing.TB) int {
 	t.Helper()
 	if s := os.Getenv("MUSTER_ROUNDS"); s != "" {
@@ -54,7 +54,7 @@ var hungAgent = fault{
 	func(c *Cluster, node string) { c.signal(syscall.SIGCONT, c.Process(node).Pid()) },
 }
 
-// stoppedSupervisors pauses the agent and its supervisors. The kernel kills the supervisors when the lease expires.
+// stoppedSupervisors pauses the agent and its supervisors. When the lease expires, a kernel timer kills the supervisors of fenced pods.
 var stoppedSupervisors = fault{
 	func(c *Cluster, node string) {
 		supervisors := c.Supervisors(node)
@@ -130,7 +130,7 @@ func TestABusyPodWithASmallCPULimitNeverHasTwoWriters(t *testing.T) {
 	if c.isolation() != "full" {
 		t.Skip("resource limits require root")
 	}
-	// Each script starts all of its workers before they begin to use CPU.
+	// Each script first starts all of its processes or threads. Only then do they begin their busy loops.
 	const processes = `busy() { while :; do echo $MUSTER_EPOCH >> $COUNTER; done; }
 echo $MUSTER_EPOCH >> $COUNTER; mkfifo $COUNTER.start
 i=1; while [ $((i += 1)) -le 1000 ]; do (read x < $COUNTER.start; busy) & done
@@ -240,7 +240,8 @@ func (c *Cluster) running(selector string, want int) bool {
 	return n == want
 }
 
-// instances describes each container's node, ID, restart count and readiness. Tests compare the results to detect disruptions.
+// instances describes each container's node, ID, restart count and readiness. Tests compare this text before and after a failure,
+// to detect restarts and moves.
 func (c *Cluster) instances(selector string) string {
 	var b strings.Builder
 	for _, p := range c.Pods(selector) {

@@ -144,7 +144,7 @@ spec:
 	}
 }
 
-// systemd may stop the two servers in either order or simultaneously.
+// The agent and the coordinator share a host. At shutdown, systemd may stop them in either order or simultaneously.
 func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 	for name, order := range map[string][]string{
 		"the agent stops first": {"node-1", "coordinator"}, "the coordinator stops first": {"coordinator", "node-1"}, "both at once": nil,

@@ -91,7 +91,7 @@ func TestImageCommandManagesTheImagesOfNodes(t *testing.T) {
 	registry := imagetest.NewRegistry(t)
 	pulled := registry.Push(t, "pulled:1", imagetest.BusyBox(t, sleepForever))
 	const imported = "registry.example.com/imported:1"
-	noise := make([]byte, 4<<20) // larger than all flow control windows combined
+	noise := make([]byte, 4<<20) // makes the image too large for the gRPC buffers between client and agent
 	rand.Read(noise)
 	large := imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)})
 	archive := string(imagetest.Archive(t, imported, large))
@@ -148,8 +148,8 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 		t.Errorf("a pod reads the node's credentials: %s", got)
 	}
 
-	// The pod stays bound when its node is reconfigured to refuse images. The node must not run the pod's command directly on the
-	// host instead.
+	// The pod "app" stays on its node after the node is reconfigured to refuse images. The agent must not ignore the image and
+	// run the pod's command as a host program.
 	c.KillMachine("node-1")
 	c.StartAgent("node-1", "--images=refuse")
 	c.eventuallyPrints("this node refuses images", "describe", "pod", "app")

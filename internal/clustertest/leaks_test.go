@@ -54,7 +54,7 @@ func (c *Cluster) leftovers(uids []string) (all []string) {
 	return all
 }
 
-// inheritors returns the command lines of the processes that have the file c.inherited() open.
+// inheritors returns the command lines of the processes that have an open descriptor for the path c.inherited().
 func (c *Cluster) inheritors() (all [][]string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, l := range links {
@@ -188,8 +188,8 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	if rounds(t) >= 20 {
 		pods = 200
 	}
-	// Each container creates three things that are hard to clean up: a directory with mode 0 in its writable layer, a file in an
-	// image volume, and a process in another session.
+	// Each container creates three things that are hard to clean up: a directory with mode 0 in its writable layer, a file in a
+	// volume that the image declares, and a process that is detached with setsid.
 	image := imagetest.NewRegistry(t).Push(t, "app:1", imagetest.BusyBox(t, imagetest.Config{
 		Cmd:     []string{"sh", "-ec", "mkdir -p /a/b; chmod 0 /a; touch /data/f; setsid sleep 1000000 & touch /ready; exec sleep 1000000"},
 		Volumes: map[string]struct{}{"/data": {}},

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// outages lists the outage duration of each round. The first outage is shorter than the lease, the second is slightly longer, and
-// the third is much longer.
+// outages lists how long the coordinator is cut off in each round of the test. The first outage is shorter than the lease, the
+// second is slightly longer, and the third is much longer.
 var outages = []time.Duration{
 	5 * time.Second, 13 * time.Second, 25 * time.Second, 60 * time.Second, 8 * time.Second,
 	11 * time.Second, 15 * time.Second, 20 * time.Second,

@@ -19,9 +19,9 @@ const (
 	// peerArg is the argument that makes the test binary call runPeer instead of running tests.
 	peerArg  = "be-a-peer"
 	peerPort = "8080"
-	// peerHostPort is the hostPort of each peer pod.
+	// peerHostPort is the hostPort of each pod that startPeers creates.
 	peerHostPort = 18080
-	// peerInterval is both the interval and the timeout of peer queries.
+	// peerInterval is how often the test pods query each other. It is also the timeout of each query.
 	peerInterval = 200 * time.Millisecond
 )
 
@@ -32,11 +32,12 @@ func init() {
 	}
 }
 
-// answers maps a peer's address to the source address that the peer saw, or to an error message.
+// answers contains the results of one pod's queries, by the address of the queried pod. Each value is the source address that the
+// queried pod saw, or an error message.
 type answers map[string]string
 
-// runPeer runs a server that replies with each client's source address. It publishes its address in DIR/NAME.address, polls all
-// peers listed in DIR, and writes the results to DIR/NAME.answers.
+// runPeer is the main function of a test pod. It replies to each connection with the client's source address. It also writes its
+// own address to DIR/NAME.address, polls all pods listed in DIR, and writes the results to DIR/NAME.answers.
 func runPeer(dir, name, addr string) error {
 	l, err := net.Listen("tcp4", ":"+peerPort)
 	if err != nil {
@@ -130,7 +131,7 @@ type peers struct {
 	addrs map[string]string
 }
 
-// startPeers pins one peer pod to each node and waits until all are ready.
+// startPeers starts a pod that executes runPeer on each node, and waits until all are ready.
 func (c *Cluster) startPeers() *peers {
 	c.t.Helper()
 	p := &peers{c: c, dir: filepath.Join(c.Dir, "shared"), addrs: map[string]string{}}
@@ -185,7 +186,8 @@ spec:
 	return p
 }
 
-// answers returns a peer's latest results. It returns an error if the queries may have started before the given time.
+// answers returns the results of the named pod's latest queries to the other pods. It returns an error if these queries may have
+// started before the given time.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)
@@ -203,8 +205,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures describes the failed queries, or returns "" if all succeeded. Only queries that started after the given time are
-// considered. A query also counts as failed if its source address was rewritten.
+// failures describes the failed queries between the pods, or returns "" if all succeeded. Results from before the given time
+// count as failures. So do queries whose source address was rewritten.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {

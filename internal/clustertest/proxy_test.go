@@ -17,7 +17,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// networkState lists a host's nftables tables. It also lists the links and routes that were added after the host booted.
+// networkState lists a host's nftables tables, and the network interfaces and routes that muster has added.
 func (c *Cluster) networkState(host string) (found []string) {
 	err := c.net.Do(host, func() error {
 		tables, err := new(nftables.Conn).ListTables()

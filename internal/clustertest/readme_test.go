@@ -162,7 +162,8 @@ func (s *shell) portServesHTTP() bool {
 	return err == nil && r.Body.Close() == nil
 }
 
-// importAsNginx imports the sample web server under the name of the README's image, because tests can't reach public registries.
+// importAsNginx imports an image of the sample web server, and gives it the name of the nginx image that the README uses. Tests
+// can't pull the real image, because they can't reach public registries.
 func (s *shell) importAsNginx() {
 	program, err := os.ReadFile(filepath.Join(s.dir, "bin/sample"))
 	if err != nil {

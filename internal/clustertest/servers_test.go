@@ -17,21 +17,28 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// A realServer is a pod with an image from internal/tools/images.
+// A realServer describes how to test a real server program, such as nginx, in a pod. Its image is built by internal/tools/images.
 type realServer struct {
 	name, image string
 	port        int
-	// volume is a volume source in YAML, and dataPath is the mount path. Both are empty if the pod has no volume.
-	volume, dataPath string
-	// These fields are a bash command that sends a request from inside the container, its expected output, and the text that the
-	// server must log.
-	request, answer, logged string
-	// write and read are commands that check that stored data survives a restart. The second command must print "kept". Both are
-	// empty if the server stores no data.
-	write, read string
-	// exitCode and stopLog are the expected exit code and log text after the server has handled its stop signal.
+	// volume is a volume source in YAML. It is empty if the pod has no volume.
+	volume string
+	// dataPath is the mount path of the volume.
+	dataPath string
+	// request is a bash command that sends a request to the server from inside the container.
+	request string
+	// answer is text that the request command must print.
+	answer string
+	// logged is text that the server must log for each request.
+	logged string
+	// write is a bash command that stores the text "kept" in the server. It is empty if the test stores no data.
+	write string
+	// read is a bash command that prints the text stored by the write command. The test runs it after a restart.
+	read string
+	// exitCode is the expected exit code after the server has handled its stop signal.
 	exitCode int
-	stopLog  string
+	// stopLog is text that the server must log when it stops.
+	stopLog string
 }
 
 func realServers(hostPath string) []realServer {
@@ -99,7 +106,7 @@ func (c *Cluster) requestsLogged(s realServer) int {
 }
 
 // mustServe waits until the server's pod is Ready and the callback returns true. It then sends a request, and checks the response
-// and the server's log. The string argument appears only in failure messages.
+// and the server's log. The parameter state appears only in failure messages.
 func (c *Cluster) mustServe(s realServer, state string, reached func(Pod) bool) {
 	c.t.Helper()
 	c.Eventually(5*time.Minute, s.name+" is Ready "+state, func() bool {

@@ -183,7 +183,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c, program := Start(t, 3, OnHosts(t, 3)), sample(t)
-	// Pin one pod to node-2 and another to node-3. The node that is killed in each round then always receives traffic.
+	// Pin one pod to node-2 and another to node-3. The test kills node-3 in each round, so that node must always have a pod.
 	for _, node := range []string{"node-2", "node-3"} {
 		c.Apply(strings.NewReplacer(
 			"{name: web}\nspec:\n  replicas: 3", "{name: "+node+"}\nspec:\n  replicas: 1", "abels: {app: web", "abels: {app: web, at: "+node,

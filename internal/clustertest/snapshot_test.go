@@ -56,7 +56,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 		t.Errorf("verify says %q", out)
 	}
 
-	// Make changes that the snapshot does not contain: move, create and delete objects.
+	// Change the cluster after the snapshot was taken: move, create and delete objects.
 	snapped := c.sleeping(replaced)
 	c.Muster("delete", "pods", "-l", "app=replaced")
 	c.Muster("move", "moved")
@@ -103,7 +103,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 		}
 		return ok
 	}
-	// Wait longer than the lease TTL. This proves that the restored coordinator accepts renewals.
+	// Wait longer than the lease TTL. This proves that the restored coordinator accepts lease renewals.
 	c.Throughout(20*time.Second, "unchanged pods keep running", unharmed)
 	written := bytesWritten(t, kept)
 	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
@@ -111,7 +111,8 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	if rounds(t) < 20 {
 		return // the rest takes more than two minutes, so it runs only in "make soak"
 	}
-	// One pod moved after the snapshot was taken. When all old leases have expired, this pod restarts with a higher epoch.
+	// The pod "moved" changed nodes after the snapshot, so the restored store has an outdated binding for it. The coordinator
+	// waits until all leases from before the restore have expired. It then starts the pod with a higher epoch.
 	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })
 	if !unharmed() {
 		t.Error("unchanged pods were disrupted")
@@ -121,7 +122,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	})
 }
 
-// epochs returns the epochs that have written to w. It fails the test if two of them overlapped.
+// epochs returns the epochs of the pod instances that have written to w's file. It fails the test if two instances overlapped.
 func (c *Cluster) epochs(w *Writers) []int64 {
 	c.t.Helper()
 	epochs, err := w.Epochs()

@@ -25,11 +25,11 @@ type terminal struct {
 	mu         sync.Mutex
 	shown      bytes.Buffer
 	readingEnd chan struct{}
-	// after holds the modes that the terminal had when the program exited.
+	// after holds the terminal's settings at the time when the program exited.
 	after unix.Termios
 }
 
-// inTerminal starts a client command in a new session, with a pseudo-terminal as its controlling terminal.
+// inTerminal starts a client command with a new pseudo-terminal as its controlling terminal.
 func (c *Cluster) inTerminal(t *testing.T, args ...string) *terminal {
 	t.Helper()
 	keys, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -88,8 +88,8 @@ func (u *terminal) screen() string {
 	return u.shown.String()
 }
 
-// catches reports whether the program has installed a handler for the signal s. A background job ignores SIGINT until it installs
-// a handler, so a signal sent before then would be lost.
+// catches reports whether the program has installed a handler for the signal s. If the tests run as a shell's background job, the
+// program starts with SIGINT ignored. A signal that is sent before the handler exists would then be lost.
 func (u *terminal) catches(s syscall.Signal) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", u.cmd.Process.Pid))
 	if err != nil {

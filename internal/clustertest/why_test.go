@@ -83,7 +83,7 @@ spec:
 		if failed != 2 {
 			t.Errorf("got %d failed attempts, want 2: %+v", failed, sick)
 		}
-		// Poll, because the diagnosis does not mention the backoff while the container is starting.
+		// Poll, because "muster why" does not mention the backoff while the container is starting.
 		c.Eventually(10*time.Second, "the crash is diagnosed", func() bool {
 			s := why("crash")
 			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") &&
@@ -104,7 +104,7 @@ spec:
 	}
 	c.Eventually(20*time.Second, "more attempts than are kept in memory", func() bool { return history() > 40 })
 
-	// Termination records survive an agent restart.
+	// A restarted agent still knows why the containers terminated.
 	p := c.Process("node-1")
 	if err := p.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)

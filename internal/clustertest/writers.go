@@ -29,14 +29,15 @@ func (c *Cluster) NewWriters(name string) *Writers {
 	return &Writers{path: filepath.Join(dir, name)}
 }
 
-// Manifest returns a fenced pod that writes to the counter file. The writer leaves the container's process group with setsid.
-// Killing that group is therefore not enough to stop the writer.
+// Manifest returns a fenced pod that repeatedly appends its epoch to w's file. The writing process leaves the container's process
+// group with setsid, so killing that group does not stop it.
 func (w *Writers) Manifest(name string) string {
 	return w.manifest(name, "",
 		"(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")
 }
 
-// manifest returns a bare pod that runs a shell script with limits such as "cpu: 20m". $COUNTER is the path of the counter file.
+// manifest returns a pod that runs a shell script. The pod has the given resource limits, such as "cpu: 20m". The script finds
+// the path of w's file in $COUNTER.
 func (w *Writers) manifest(name, limits, script string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -61,7 +62,7 @@ spec:
 `, name, strings.ReplaceAll(script, "\n", "\n      "), w.path, limits, filepath.Dir(w.path), filepath.Dir(w.path))
 }
 
-// Epochs returns the distinct epochs in the counter file, in order. It returns an error if two instances overlapped.
+// Epochs returns the distinct epochs that the pod has written, in order. It returns an error if two instances overlapped.
 func (w *Writers) Epochs() ([]int64, error) {
 	f, err := os.Open(w.path)
 	if os.IsNotExist(err) {

@@ -17,8 +17,10 @@ import (
 
 // Limit is a memory budget shared by a set of connections. It is safe for concurrent use.
 type Limit struct {
-	// Total and Each are in bytes. They are the memory budget for all connections, and the fixed cost of one connection.
-	Total, Each int
+	// Total is the memory budget for all connections, in bytes.
+	Total int
+	// Each is the fixed memory cost of one connection, in bytes.
+	Each int
 	// Sent, if true, adds every byte received from the peer to the connection's cost. Set it if the server buffers input before
 	// authentication.
 	Sent bool
@@ -31,7 +33,7 @@ type Limit struct {
 // source tracks the idle connections from one address.
 type source struct {
 	cost int
-	// idle lists the connections that are paused or blocked in Read. The connection that has waited longest comes first.
+	// idle lists the connections that are blocked in Read or marked by Conn.Pause. The connection that has waited longest comes first.
 	idle list.List
 }
 
@@ -84,7 +86,7 @@ func sourceOf(a net.Addr) netip.Addr {
 	return ip
 }
 
-// Charge adds to the cost of a connection.
+// Charge records that the connection uses more memory. If this exceeds the Limit, Charge closes idle connections, or c itself.
 func (c *Conn) Charge(bytes int) {
 	c.limit.mu.Lock()
 	evicted := c.chargeLocked(bytes)
@@ -99,8 +101,9 @@ func (c *Conn) Release() {
 	c.releaseLocked()
 }
 
-// Pause marks the connection as idle until the returned function is called. Use Pause while the connection waits in a queue. The
-// callback runs if the Limit closes the connection during the pause. The callback must not block or use the Limit.
+// Pause marks the connection as idle until resume is called, so the Limit may close it to free memory. Use Pause while the
+// connection waits in a queue. If the Limit closes the connection during the pause, it calls cancel, which must not block or use
+// the Limit.
 func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()

@@ -24,7 +24,7 @@ type fixture struct {
 	limit *Limit
 	peers map[string]net.Conn
 
-	mu     sync.Mutex // guards writes to the slice below; tests read it only after synctest.Wait
+	mu     sync.Mutex // guards writes to the field closed; tests read that field only after synctest.Wait
 	closed []string
 }
 

@@ -38,7 +38,7 @@ const (
 // Format is the newest format of data directories that this build understands.
 const Format = 1
 
-// markerFile is the file that identifies a data directory.
+// markerFile is the file that marks a directory as a data directory, and names the server that owns it.
 const markerFile = "muster.json"
 
 // ErrInUse means that a running process has locked the directory.
@@ -52,7 +52,7 @@ type Dir struct {
 
 // Addresses are a server's listen addresses, as HOST:PORT. Unused ones are empty.
 type Addresses struct {
-	// Listen is the gRPC API of a coordinator.
+	// Listen is the address of a coordinator's gRPC API.
 	Listen string `json:"listen,omitempty"`
 	HTTP   string `json:"http,omitempty"`
 	Gossip string `json:"gossip,omitempty"`
@@ -125,7 +125,7 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	return explain(d.path, d.write("pid", []byte(strconv.Itoa(os.Getpid())+"\n")))
 }
 
-// checkMarker verifies that the marker file matches this server. It creates the file if it is missing.
+// checkMarker verifies that DIR/muster.json matches this server. It creates the file if it is missing.
 func (d *Dir) checkMarker(kind Kind, name string) error {
 	file := filepath.Join(d.path, markerFile)
 	b, err := os.ReadFile(file)
@@ -192,8 +192,10 @@ func (d *Dir) Free() (int64, error) {
 
 // Space is the capacity of a file system. If Bytes or Inodes is 0, the file system does not limit that resource.
 type Space struct {
+	// Bytes is the total size.
+	Bytes int64
 	// FreeBytes excludes the space that is reserved for root.
-	Bytes, FreeBytes   int64
+	FreeBytes          int64
 	Inodes, FreeInodes uint64
 }
 

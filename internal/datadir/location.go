@@ -15,10 +15,10 @@ import (
 
 // Location identifies a data directory. A copy of the directory has a different Location.
 type Location struct {
-	// Directory consists of the device, inode and creation time. It is unique within one boot of the machine.
+	// Directory consists of the directory's device number, inode number and creation time. It is unique within one boot of the machine.
 	Directory string
-	// Machine identifies the directory across reboots. It includes hardware IDs, because the inode alone would be the same on a
-	// cloned disk. It is empty if the hardware has no ID.
+	// Machine is a hash that identifies the directory on this machine, even across reboots. It covers hardware IDs, because the
+	// inode alone would be the same on a cloned disk. It is empty if the hardware has no ID.
 	Machine string
 }
 

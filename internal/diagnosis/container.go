@@ -39,8 +39,8 @@ func (t *builder) history(name string) *spec.ContainerHistory {
 	return &spec.ContainerHistory{Container: name}
 }
 
-// terminations returns the termination records of a container, oldest first. If the agent supplied no records, they are derived
-// from the pod status.
+// terminations returns the recent terminations of a container, oldest first. If the agent reported none, they are derived from
+// the pod status.
 func (t *builder) terminations(name string) []spec.TerminationRecord {
 	if e := t.history(name); len(e.Terminations) > 0 {
 		return e.Terminations
@@ -52,7 +52,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
-		last = st.Restarts // the container is waiting, so no newer instance has started yet
+		last = st.Restarts // the container is waiting, so Restarts does not count its next start yet
 	}
 	if st.Last.Terminated != nil {
 		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
@@ -243,7 +243,7 @@ func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationReco
 	t.addTermination(sc, e)
 }
 
-// addTermination adds the steps of one container instance, from its start to its termination.
+// addTermination adds the timeline steps of one container instance, from its start to its termination.
 func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	if e.Hint != "" {
 		t.note("%s", e.Hint)
@@ -253,7 +253,7 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 	}
 	p := sc.Probe(e.Probe)
 	attempts := e.Attempts
-	if e.Probe == 0 && !t.FromAgent { // the cause is unknown without the agent, so show the failed probes
+	if e.Probe == 0 && !t.FromAgent { // only the agent knows why the container ended, so show failed probes as a hint
 		for _, a := range t.resultsOf(sc, 0, "") {
 			if a.Start.Before(e.FinishedAt) && a.Result == spec.ResultFailure {
 				t.addAttempt(sc, a)

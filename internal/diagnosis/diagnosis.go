@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxSteps limits the length of a timeline. The oldest steps are dropped.
+// MaxSteps limits the length of Diagnosis.Steps. The oldest steps are dropped.
 const MaxSteps = 64
 
 // Input is the information about a pod that a diagnosis is based on.
@@ -27,14 +27,15 @@ type Input struct {
 	Refusal string
 	// NodeStatus is the status of the pod's node, or nil if it is unknown.
 	NodeStatus *spec.NodeStatus
-	// Moves are the pod's failovers, oldest first.
+	// Moves lists the pod's failovers and other moves, oldest first.
 	Moves []spec.Failover
 	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Histories contains the recent history of each container. It includes termination records only if FromAgent is true.
+	// Histories contains the recent history of each container. It includes past terminations only if FromAgent is true.
 	Histories []spec.ContainerHistory
-	// FromAgent is true if the agent supplied Histories. If FromAgent is false, AgentError explains why the agent could not be queried.
-	FromAgent  bool
+	// FromAgent is true if the agent of the pod's node supplied Histories.
+	FromAgent bool
+	// AgentError explains why the agent could not be queried. It is used only if FromAgent is false.
 	AgentError string
 	// Container, if set, limits the diagnosis to one container.
 	Container string
@@ -61,7 +62,7 @@ const (
 	Finished
 )
 
-// StepKind classifies a step of the timeline.
+// StepKind classifies a [Step].
 type StepKind uint8
 
 // The values match the API's StoryStepKind enum.
@@ -94,19 +95,21 @@ type Diagnosis struct {
 	Time      time.Time
 }
 
-// Step is one event of the timeline.
+// Step is one event in the timeline of a [Diagnosis].
 type Step struct {
 	// Time is zero if it is unknown.
 	Time      time.Time
 	Kind      StepKind
 	Container string
 	Text      string
-	// The step's kind determines which of these fields is set. A probe attempt sets Attempt, a termination sets Terminated, and a
-	// phase sets Phase.
-	Attempt    *spec.ProbeAttempt
+	// Attempt is set only if the step describes a probe attempt.
+	Attempt *spec.ProbeAttempt
+	// Terminated is set only if the step describes a container's termination.
 	Terminated *spec.Terminated
-	Phase      string
-	// Duration depends on the step's kind. It is the length of a phase, the delay of a backoff, or the grace period of a kill.
+	// Phase is set only if the step describes a phase of a failover, such as "detect".
+	Phase string
+	// Duration depends on the step's kind. It is the length of a failover phase, the delay before a restart, or the grace period
+	// for stopping.
 	Duration time.Duration
 }
 

@@ -129,7 +129,7 @@ func (t *builder) lastMove() *spec.Failover {
 	return nil
 }
 
-// addMove adds a step for each completed phase of a move.
+// addMove adds a timeline step for each completed phase of a pod's move, such as "detect" or "fence".
 func (t *builder) addMove(m *spec.Failover) {
 	first := "node " + m.From + " was last seen"
 	if m.Cause != string(spec.VerdictLost) && m.Cause != string(spec.VerdictAgentDown) {

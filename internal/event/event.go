@@ -28,16 +28,17 @@ import (
 
 // Limits of a Recorder.
 const (
-	// WriteEvery is the minimum interval between two writes of the same Event.
+	// WriteEvery is the minimum interval at which Recorder.Next returns updates of the same Event.
 	WriteEvery = time.Minute
-	// SimilarMax is the maximum number of similar events that are recorded separately within SimilarWindow. Any further similar
-	// events are combined into one Event.
+	// SimilarMax limits the events within SimilarWindow that differ only in their message. Any further such events are combined
+	// into one Event.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
-	// Burst and Refill define the token bucket that limits new Events per object.
-	Burst  = 25
+	// Burst is the number of new Events that one object may get at once.
+	Burst = 25
+	// Refill is the interval at which an object may get further new Events after it has used up Burst.
 	Refill = 5 * time.Minute
-	// MaxEvents is the maximum number of cached Events. The same maximum applies to the number of objects that have a rate limiter.
+	// MaxEvents is the maximum number of cached Events. It also limits the number of objects whose event rate is tracked.
 	MaxEvents = 4096
 	// MaxMessage bounds a message, in bytes.
 	MaxMessage = 1024
@@ -53,9 +54,9 @@ type Recorder struct {
 	mu      sync.Mutex
 	events  map[key]*entry
 	objects map[spec.ObjectRef]*object
-	// fresh lists the entries that Next has never returned, oldest first.
+	// fresh lists the events that Next has never returned, oldest first.
 	fresh []*entry
-	// repeated contains the entries that have recurred since Next last returned them.
+	// repeated contains the events that have occurred again since Next last returned them.
 	repeated map[*entry]struct{}
 	dropped  uint64
 }
@@ -135,8 +136,8 @@ func (r *Recorder) Dropped() uint64 {
 	return r.dropped
 }
 
-// Next blocks until events are due and returns at most n of them. New events come first, oldest first. An event is returned again
-// only if it recurs. Next must not be called concurrently.
+// Next blocks until there are events to deliver, and returns at most n of them. New events come first, oldest first. An event
+// that occurs again is returned again, at most once per WriteEvery. Next must not be called concurrently.
 func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	for {
 		events, next := r.take(n)
@@ -158,8 +159,8 @@ func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	}
 }
 
-// take returns up to n events that are due. If no event is due, it returns the time at which the next event will be due. That
-// time is zero if no event is pending.
+// take returns up to n events that are due for delivery. If no event is due, it returns the time at which the next event will be
+// due. That time is zero if no event is pending.
 func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	now := time.Now()
 	r.mu.Lock()
@@ -227,8 +228,8 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// Removing an object from the cache resets its token bucket to full. To keep that effect small, sample a few objects and
-		// remove the object with the fullest bucket.
+		// Too many objects are tracked, so one must be forgotten, which resets its rate limit. To keep that effect small, sample
+		// a few objects and forget the one with the most tokens left.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
@@ -260,8 +261,8 @@ func (o *object) take(now time.Time) bool {
 	return true
 }
 
-// shouldCombine reports whether an event must be combined with similar events. This is the case if its group (the event type and
-// reason) already has SimilarMax other recent messages. Otherwise, the message is recorded in the group.
+// shouldCombine reports whether an event must be combined with similar events. This is the case if the object recently had
+// SimilarMax other messages with the same event type and reason. Otherwise, it remembers the message.
 func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })

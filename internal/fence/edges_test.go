@@ -30,8 +30,8 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 	}
 }
 
-// The record was written, but the store's response was lost. This coordinator has not acknowledged any renewal. However, a
-// renewal that the previous coordinator acknowledged may still be valid.
+// A new coordinator stored a new session in the lease, but the store's response was lost. This coordinator has therefore not
+// acknowledged any renewal. However, a renewal that the previous coordinator acknowledged may still be valid.
 func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
 		TTL: t10}, 5, 100*time.Second, 100*time.Second)

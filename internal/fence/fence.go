@@ -23,20 +23,25 @@ import (
 
 // The timing parameters of the protocol.
 const (
-	// DefaultTTL is the default lease duration. It counts from the moment that the agent sent the renewal.
+	// DefaultTTL is the default lease duration. It counts from the moment that the agent sends a renewal.
 	DefaultTTL     = 10 * time.Second
 	MinTTL, MaxTTL = 3 * time.Second, 10 * time.Minute
-	// KillLead is how long before its deadline a pod receives SIGKILL. The signal is sent early because killing the processes takes time.
+	// KillLead is how long before its lease deadline a pod receives SIGKILL. The signal is sent early because killing the
+	// processes takes time.
 	KillLead = 500 * time.Millisecond
 	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods
 	// survive its restart.
 	ShutdownTTL = 2 * time.Minute
-	// QuarantineWindow and QuarantineGrace stop an unstable node from blocking failover. Normally, a new session reopens a sealed
-	// lease. If this happens twice within QuarantineWindow, the third seal puts the node in quarantine. New sessions are then
-	// refused until the lease's expiry time plus QuarantineGrace. This gives the leader time to move the node's pods.
-	QuarantineWindow, QuarantineGrace = 2 * time.Minute, 5 * time.Second
-	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last renewal. A session that
-	// arrives sooner with a new boot ID may come from a clone of the machine. The old agent may then still be alive.
+	// QuarantineWindow stops an unstable node from blocking failover. Normally, a node that reconnects reopens its sealed lease
+	// and keeps its pods. If this has happened twice within QuarantineWindow, the next seal quarantines the node: its new
+	// sessions are refused for a while.
+	QuarantineWindow = 2 * time.Minute
+	// QuarantineGrace is how long an unstable node's sessions are still refused after its lease has expired. This gives the leader
+	// time to move the node's pods. See QuarantineWindow.
+	QuarantineGrace = 5 * time.Second
+	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last lease renewal. An agent
+	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run
+	// its pods.
 	MinRebootTime = 3 * time.Second
 )
 
@@ -58,7 +63,8 @@ func CheckTTL(ttl time.Duration) error {
 // State is the state of a lease.
 type State string
 
-// The leader changes Open to Sealing. The grantor then stops acknowledging renewals, and confirms this by writing Sealed.
+// The states of a lease. To seal a lease, the leader changes Open to Sealing. The [Grantor] then stops acknowledging renewals,
+// and confirms this by writing Sealed.
 const (
 	Open    State = "open"
 	Sealing State = "sealing"
@@ -69,14 +75,16 @@ const (
 type Incarnation struct {
 	// Instance is the ID generated when the data directory was created. A copy of the directory may have the same ID.
 	Instance string
-	Boot     string
-	// Directory and Machine distinguish the data directory from its copies. Directory is valid for one boot only, while Machine
-	// stays the same across reboots. They are empty if unknown.
-	Directory, Machine string
+	// Boot is the kernel's boot ID.
+	Boot string
+	// Directory distinguishes the data directory from its copies during one boot. It is empty if unknown.
+	Directory string
+	// Machine distinguishes the data directory from its copies, and stays the same across reboots. It is empty if unknown.
+	Machine string
 }
 
-// Same reports whether l and m are the same incarnation. An agent that restarts with the same incarnation knows about all pods
-// that it started earlier.
+// Same reports whether l and m have the same data directory and the same boot. If so, a restarted agent knows about all pods that
+// it started earlier.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
@@ -90,8 +98,8 @@ func (l Incarnation) DifferentDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether m proves that a reboot has ended all processes of l. This is true if both incarnations have the same
-// data directory and machine, but different boot IDs.
+// EndedBy reports whether the newer incarnation m proves that the machine has rebooted, which killed all pods of l. This is true
+// if both have the same data directory and machine, but different boot IDs.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
@@ -101,13 +109,13 @@ type Record struct {
 	State State
 	// Grantor identifies the coordinator process that acknowledges renewals. It changes with every restart.
 	Grantor string
-	// Session and Incarnation identify the agent's session.
+	// Session is the number of the agent's session that holds the lease.
 	Session int64
 	Incarnation
 	// TTL is an upper bound on the lease durations that have been granted in this session.
 	TTL time.Duration
-	// Remaining is the time until a sealed lease expires. Each reader counts this time from the moment when it first sees the
-	// sealed record.
+	// Remaining is the time until a sealed lease expires. A process that reads this record counts from the moment when it first
+	// sees the state Sealed.
 	Remaining time.Duration
 	// Quarantined means that new sessions are refused until the lease's expiry time plus QuarantineGrace.
 	Quarantined bool
@@ -118,7 +126,8 @@ var (
 	// ErrNameTaken means that an agent with a different [Incarnation] may still have a valid lease for this node name.
 	ErrNameTaken = errors.New("node name is taken: an agent of this name, or its pods, may still run on another machine or from " +
 		"another data directory; if this data directory is a copy, run only one of the two")
-	// ErrStale means that the session number has not increased. The message is outdated, or comes from a copy of the data directory.
+	// ErrStale means that the number of a new session is not higher than the previous one. The request is outdated, or its agent
+	// runs on a copy of the data directory.
 	ErrStale = errors.New("session number is not above the last one")
 	// ErrQuarantined means that the node may not open a session until its pods have moved.
 	ErrQuarantined = errors.New("node is quarantined until its pods have moved")

@@ -19,7 +19,7 @@ type Grantor struct {
 
 	rec      Record
 	revision int64
-	// missing is set if the record has been deleted from the store since it was last observed.
+	// missing is set if the lease has been deleted from the store. The field rec then keeps the last known value.
 	missing bool
 	// open is set while the grantor acknowledges renewals for the session in rec.
 	open bool
@@ -27,14 +27,15 @@ type Grantor struct {
 	received time.Duration
 	// seen is the time at which this process first observed rec.
 	seen time.Duration
-	// extended and extensionAcked track the longer TTL for a graceful shutdown. The first is set when that TTL has been stored.
-	// The second is set when a renewal has been acknowledged with that TTL.
-	extended, extensionAcked bool
-	ttlBeforeExtension       time.Duration
+	// extended is set when the longer TTL for a graceful coordinator shutdown has been stored.
+	extended bool
+	// extensionAcked is set when a renewal has been acknowledged with the longer TTL from Extend.
+	extensionAcked     bool
+	ttlBeforeExtension time.Duration
 	grantorFaults
 }
 
-// grantorFaults are bugs that tests inject to check that the model detects them.
+// grantorFaults are bugs that tests inject to check that the protocol simulation detects them.
 type grantorFaults struct {
 	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
@@ -46,8 +47,8 @@ func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, star
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
 
-// Record returns the last observed record, and the revision to use in the next compare-and-swap. The revision is 0 if the record
-// is missing.
+// Record returns the last known lease record, and the revision to use in the next compare-and-swap. The revision is 0 if the
+// store has no such record.
 func (g *Grantor) Record() (Record, int64) {
 	if g.missing {
 		return g.rec, 0
@@ -59,7 +60,8 @@ func (g *Grantor) Record() (Record, int64) {
 // computed from the last observed record.
 func (g *Grantor) Missing() { g.missing = true }
 
-// Received returns the time at which the last Hello or renewal arrived. It returns false if this process has received neither.
+// Received returns the monotonic clock reading at which the agent's last Hello or renewal arrived. It returns false if this
+// process has received neither.
 func (g *Grantor) Received() (at time.Duration, ok bool) { return g.received, g.received != 0 }
 
 func (g *Grantor) margin() time.Duration {
@@ -69,7 +71,8 @@ func (g *Grantor) margin() time.Duration {
 	return Margin(g.rec.TTL)
 }
 
-// expiry returns the time at which the lease expires. All pod deadlines from the lease's session have passed by then.
+// expiry returns the monotonic clock reading at which the lease expires. By then, the deadlines of all fenced pods under this
+// lease have passed.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":
@@ -81,15 +84,15 @@ func (g *Grantor) expiry() time.Duration {
 	case g.noRestartWait:
 		return g.start
 	}
-	// The last acknowledgement came from an earlier coordinator process, so it was sent before this process started.
+	// Only an earlier coordinator process can have acknowledged a renewal, and it did so before this process started.
 	return g.start + g.rec.TTL + g.margin()
 }
 
-// Expired reports whether every deadline of the record's session has passed, whether or not the lease is sealed.
+// Expired reports whether the deadlines of all fenced pods under this lease have passed. The lease does not have to be sealed.
 func (g *Grantor) Expired(now time.Duration) bool { return now >= g.expiry() }
 
-// Admit checks an agent's request for a new session. It returns the record that the caller must store to open the session. It
-// fails with ErrQuarantined, ErrNameTaken or ErrStale.
+// Admit checks an agent's request for a new session. It returns the lease record that the caller must store to open the session.
+// It fails with ErrQuarantined, ErrNameTaken or ErrStale.
 func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	same := g.rec.Same(h.Incarnation)
 	switch {
@@ -127,13 +130,13 @@ func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) boo
 	return true
 }
 
-// Revision returns the record's revision, and reports whether the lease is open for the given session. The revision changes when
-// the TTL is extended or lowered.
+// Revision returns the revision of the stored lease, and reports whether the lease is open for the given session. The revision
+// changes when the TTL is extended or lowered.
 func (g *Grantor) Revision(session int64) (int64, bool) {
 	return g.revision, g.open && session == g.rec.Session
 }
 
-// Observe applies a record that was read from the store. It ignores a record with an outdated revision. The grantor stops
+// Observe applies a lease record that was read from the store. It ignores a record with an outdated revision. The grantor stops
 // acknowledging renewals if the record's state is not Open, or if the record belongs to another grantor or session.
 func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= g.revision {
@@ -163,8 +166,9 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 	return min(g.ttl, g.rec.TTL), nil
 }
 
-// LowerTTL returns a record that restores the configured TTL. The argument is the time left until the node's latest pod deadline,
-// as reported by the agent. LowerTTL returns false if the TTL was not raised, or if the longer TTL is still needed.
+// LowerTTL returns a lease record with the configured TTL, to replace a longer stored TTL such as ShutdownTTL. The argument is
+// the longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if no session
+// is open, if the stored TTL is not longer, or if that TTL is still needed.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
@@ -189,8 +193,8 @@ func (g *Grantor) Seal(now time.Duration) (Record, bool) {
 	return next, true
 }
 
-// Extend returns a record whose TTL is at least ShutdownTTL, to be written before a graceful shutdown. It returns false if no
-// session is open.
+// Extend returns a lease record whose TTL is at least ShutdownTTL. The coordinator writes it before a graceful shutdown. Extend
+// returns false if no session is open.
 func (g *Grantor) Extend() (Record, bool) {
 	if !g.open {
 		return Record{}, false
@@ -200,7 +204,7 @@ func (g *Grantor) Extend() (Record, bool) {
 	return next, true
 }
 
-// ExtensionAcked reports whether a renewal has been acknowledged with the shutdown extension.
+// ExtensionAcked reports whether a renewal has been acknowledged with the longer TTL from Extend.
 func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 
 // CancelExtension undoes Extend. It closes the session and returns a record with the previous TTL. It returns false and does

@@ -30,7 +30,7 @@ type GuardStatus struct {
 
 var errGuardStatus = errors.New("malformed guard status")
 
-// guardStatusVersion is the first word of the line. Later versions may only append words.
+// guardStatusVersion is the first word of a guard's status line. Later versions may only append words to the line.
 const guardStatusVersion = "muster-guard/1"
 
 // String returns "muster-guard/1 BOOT AGENT SUPERVISORS" without a newline. Dashes are removed from the boot ID.

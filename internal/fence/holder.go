@@ -8,33 +8,33 @@ type Binding struct {
 	Epoch int64
 }
 
-// Holder is the agent's side of the lease. It turns acknowledgements into deadlines for the fenced bindings that the current
-// session has assigned.
+// Holder is the agent's side of the lease. Each acknowledged renewal extends the deadlines of the fenced pods that the
+// coordinator has assigned in the current session.
 //
 // A pod that was killed at its deadline may restart only in a newer session. The caller must enforce this rule.
 type Holder struct {
 	session int64
 	// sent maps the number of each unacknowledged renewal to the time at which the renewal was sent.
 	sent map[uint64]time.Duration
-	// synced is set once this session's full sync, the complete list of assignments, has arrived.
+	// synced is set once the complete list of assignments has arrived in this session.
 	synced   bool
 	bindings map[Binding]*deadline
 
 	holderFaults
 }
 
-// holderFaults are bugs that tests inject to check that the model detects them.
+// holderFaults are bugs that tests inject to check that the protocol simulation detects them.
 type holderFaults struct {
 	ackTime, ackBeforeSync, anySession bool
 }
 
 type deadline struct {
 	at time.Duration
-	// session is the last session that assigned the binding.
+	// session is the number of the last session in which the coordinator assigned the pod. It is 0 after Withdraw.
 	session int64
 }
 
-// maxUnacked limits the number of tracked renewals. Acknowledgements of older renewals are ignored.
+// maxUnacked limits how many unacknowledged lease renewals a Holder remembers. Acknowledgements of older renewals are ignored.
 const maxUnacked = 1024
 
 // NewHolder returns a Holder without bindings.
@@ -94,7 +94,8 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 	return moved
 }
 
-// Assign marks fenced bindings as assigned in this session. Pass true for a full sync, which is the complete list of assignments.
+// Assign records that the coordinator has assigned these fenced pods in this session. Set full if they are the complete list of
+// assignments.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session && !h.anySession {
 		return
@@ -135,7 +136,8 @@ func (h *Holder) Unassigned() []Binding {
 // Forget removes a binding whose processes have all exited.
 func (h *Holder) Forget(b Binding) { delete(h.bindings, b) }
 
-// Deadline returns the time until which a binding may run. It returns false if the binding has no deadline yet and must not run.
+// Deadline returns the monotonic clock reading until which a pod may run. It returns false if the pod has no deadline yet and
+// must not run.
 func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	d := h.bindings[b]
 	if d == nil || d.at == 0 {
@@ -144,7 +146,8 @@ func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	return d.at, true
 }
 
-// Assigned reports whether the full sync has arrived and this session has assigned b. Only then may the pod start.
+// Assigned reports whether the coordinator has assigned b in this session. It returns false until the complete list of
+// assignments has arrived. The pod may start only if the result is true.
 func (h *Holder) Assigned(b Binding) bool {
 	d := h.bindings[b]
 	return d != nil && h.synced && d.session == h.session
@@ -159,8 +162,8 @@ func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	return longest
 }
 
-// Adopt adds a binding that is already running, with its existing deadline. The deadline is extended only after a session has
-// assigned the binding.
+// Adopt adds a pod that is already running, with its existing deadline. The deadline is extended only after the coordinator has
+// assigned the pod again.
 func (h *Holder) Adopt(b Binding, at time.Duration) {
 	d := h.bindings[b]
 	if d == nil {

@@ -355,7 +355,7 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	if !s.LastChoice(now) {
 		t.Error("the node is not the last choice for placement")
 	}
-	// Seals that were cancelled more than QuarantineWindow ago do not count.
+	// Reopening the lease counts toward a quarantine only if it happened within QuarantineWindow.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
 		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
@@ -473,8 +473,8 @@ func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	}
 }
 
-// The kill timer must never be set later than the deadline that the supervisor published. It must also never be set later than
-// the deadline that the agent wrote to the fence page.
+// The kill timer must never be set later than the deadline that the supervisor reported to the agent. It must also never be set
+// later than the deadline that the agent wrote to their shared memory.
 func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)

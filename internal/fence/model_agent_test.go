@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// pageSlot is one pod's entry in the simulated fence page, the memory that the agent shares with the supervisors.
+// pageSlot is one pod's entry in the simulated memory that the agent shares with the supervisors.
 type pageSlot struct {
 	epoch           int64
 	deadline, armed time.Duration
@@ -20,7 +20,7 @@ type modelNode struct {
 	incarnation Incarnation // Boot is empty here and is filled in for each Hello
 	boot        int
 	session     int64          // survives reboots
-	stopped     map[int64]bool // stopped epochs; survives reboots
+	stopped     map[int64]bool // the epochs of instances that were stopped on request; survives reboots
 	page        [modelSlots]pageSlot
 	agent       *agent
 	sups        []*sup
@@ -28,7 +28,7 @@ type modelNode struct {
 	paused      bool
 }
 
-// launch is a supervisor that is being started. The start completes even if the agent dies.
+// launch is a supervisor that is being started. The supervisor finishes starting even if the agent dies.
 type launch struct {
 	epoch int64
 	slot  int
@@ -59,8 +59,8 @@ type agent struct {
 	helloAt time.Duration
 	number  uint64
 	want    assigned
-	fenced  map[int64]int64 // maps an epoch to the session in which its lease expired
-	slots   map[int64]int   // maps an epoch to its page slot
+	fenced  map[int64]int64 // maps an epoch to the session in which that instance was killed
+	slots   map[int64]int   // maps an epoch to its index in modelNode.page
 	broken  bool
 }
 

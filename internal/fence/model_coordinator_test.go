@@ -22,7 +22,7 @@ type conn struct {
 	n       *modelNode
 	session int64
 	opened  int64
-	full    bool // the full sync has been sent
+	full    bool // the complete list of assignments has been sent
 	sent    assigned
 	stream  []func() // messages in flight
 }
@@ -41,7 +41,7 @@ type run struct {
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
-	early    bool // acknowledge the shutdown extension before it is stored; see bugEarlyExtension
+	early    bool // grant ShutdownTTL before it is stored; see bugEarlyExtension
 	held     [modelNodes]bool
 }
 
@@ -83,7 +83,7 @@ func (r *run) onWatch() {
 	}
 }
 
-// completeSeal writes the Sealed record if node i's lease is Sealing.
+// completeSeal changes the stored state of node i's lease from Sealing to Sealed.
 func (r *run) completeSeal(i int) {
 	rec, ok := r.grantors[i].Seal(r.on.clock())
 	if !ok {
@@ -152,8 +152,8 @@ func (r *run) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	})
 }
 
-// push sends assignments to node i. It sends nothing until r.view has reached the revision that opened the session. The first
-// message is the full sync, and later messages are changes.
+// push sends assignments to node i. It sends nothing until r.view includes the lease write that opened the node's session. The
+// first message has the complete list of assignments, and later messages have changes.
 func (r *run) push(i int) {
 	c := r.conns[i]
 	if c == nil || r.view.rev < c.opened {
@@ -222,7 +222,7 @@ func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longe
 	}
 }
 
-// status handles a node's report that an epoch has stopped.
+// status handles a node's report that the pod instance with the given epoch has stopped.
 func (r *run) status(n *modelNode, session, epoch int64) {
 	revision, ok := r.grantors[n.id].Revision(session)
 	if !ok {

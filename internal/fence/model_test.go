@@ -106,15 +106,15 @@ type machine struct {
 	offset      time.Duration
 	rate        float64
 	uncounted   time.Duration
-	pausedUntil time.Duration // the whole machine is frozen until this time
-	hung        time.Duration // muster's processes are frozen until this time, while pods keep running
+	pausedUntil time.Duration // the whole machine is paused until this time
+	hung        time.Duration // muster's processes are paused until this time, while pods keep running
 }
 
 func (m *machine) clock() time.Duration {
 	return m.offset + time.Duration(float64(m.w.now-m.uncounted)*m.rate)
 }
 
-// until converts a reading of the machine's clock to simulated time, assuming no further pauses.
+// until returns the simulated time at which the machine's clock will show the given reading, assuming no further pauses.
 func (m *machine) until(at time.Duration) time.Duration {
 	return max(m.w.now, m.w.now+time.Duration(float64(at-m.clock())/m.rate)+1)
 }
@@ -388,7 +388,7 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// suspend stops the machine for the duration d. The boolean specifies whether the machine's clock keeps running.
+// suspend stops the machine for the duration d. If counted is true, the machine's clock keeps running.
 func (m *machine) suspend(d time.Duration, counted bool) {
 	if m.pausedUntil > m.w.now {
 		return

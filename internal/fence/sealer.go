@@ -3,23 +3,23 @@ package fence
 import "time"
 
 // Sealer is the leader's side of one node's lease. It seals the lease of a lost node and decides when the node's fenced pods may
-// move. Each leadership term must start with a zero Sealer.
+// move. Whenever a leader starts, it must use a new, zero Sealer.
 type Sealer struct {
 	rec      Record
 	revision int64
-	// seen is the time at which the sealed record was first observed.
+	// seen is the time at which the lease was first observed in the state Sealed.
 	seen time.Duration
-	// reopened lists the times at which a new session cancelled a seal, oldest first.
+	// reopened lists the times at which the node reconnected and reopened its sealed lease, oldest first.
 	reopened []time.Duration
 
-	// avoidUntil is the end of the period in which placement avoids this node. The period outlasts the node's quarantine,
-	// because a new session clears Record.Quarantined.
+	// avoidUntil is the time until which the scheduler avoids this node after a quarantine (see QuarantineWindow).
+	// Record.Quarantined can't be used for this, because it is cleared when the node reconnects.
 	avoidUntil time.Duration
 	// inheritWait injects a bug for tests: a sealed lease counts as expired immediately.
 	inheritWait bool
 }
 
-// Observe applies a record that was read from the store. It ignores a record with an outdated revision.
+// Observe applies a lease record that was read from the store. It ignores a record with an outdated revision.
 func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	if revision <= s.revision {
 		return
@@ -73,5 +73,6 @@ func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 	return s.seen + s.rec.Remaining - now, true
 }
 
-// LastChoice reports whether placement should avoid the node because it was recently quarantined.
+// LastChoice reports whether the scheduler should prefer other nodes, because this node's lease was recently sealed several
+// times. See QuarantineWindow.
 func (s *Sealer) LastChoice(now time.Duration) bool { return now < s.avoidUntil }

@@ -3,11 +3,11 @@ package fence
 import "time"
 
 const (
-	// MinTimeToStart restricts container starts. A container may start only if at least this much time remains before the pod's deadline.
+	// MinTimeToStart is the time that must remain before a pod's lease deadline for one of its containers to start.
 	MinTimeToStart = time.Second
 	// MaxTermLead caps the grace period between SIGTERM and SIGKILL when the lease expires.
 	MaxTermLead = 500 * time.Millisecond
-	// minPollInterval is the minimum time between two polls of the fence page.
+	// minPollInterval is the minimum time that a supervisor sleeps before it reads the pod's deadline again.
 	minPollInterval = 10 * time.Millisecond
 )
 
@@ -18,10 +18,11 @@ type Action uint8
 const (
 	// Wait tells the caller to sleep until Step.Until.
 	Wait Action = iota
-	// Publish tells the caller to write Step.At to the fence page, so that the agent knows the kill timer's deadline.
+	// Publish tells the caller to write Step.At to the memory that it shares with the agent. This tells the agent how long the
+	// pod may still run.
 	Publish
-	// Arm tells the caller to set the kill timer to Step.At minus KillLead. If that time has passed, the supervisor is killed
-	// immediately.
+	// Arm tells the caller to set the kernel timer that kills the pod to Step.At minus KillLead. If that time has passed, the
+	// supervisor and its pod are killed immediately.
 	Arm
 	// Term tells the caller to send the stop signal to the containers. The kill timer stays armed. This action is final.
 	Term
@@ -34,30 +35,34 @@ type Step struct {
 	Action Action
 	// At is the pod's deadline. It is set for the actions Publish and Arm.
 	At time.Duration
-	// Until is the time at which to call Next again. It is set for the action Wait.
+	// Until is the monotonic clock reading at which to call Next again. It is set for the action Wait.
 	Until time.Duration
 }
 
-// Supervisor decides how to arm the kill timer of one fenced pod. The agent writes the pod's deadline to the fence page, which is
-// shared memory. In a loop, the caller reads that deadline, calls Next, and performs the returned step.
+// Supervisor decides how to arm the timer that kills one fenced pod. The agent writes the pod's deadline to shared memory. In a
+// loop, the caller reads that deadline, calls Next, and performs the returned step.
 //
 //	start ──▶ Publish ──▶ Arm ──▶ Wait ── deadline is near ──▶ Term
 //	  │          ▲                 │
 //	  ▼          └─ new deadline ──┘
 //	Refuse
 //
-// A deadline is published before it is armed, so the agent never misses a timer when it computes the latest deadline. The page is
-// read again between the two steps, so a deadline that the agent has already lowered is never armed.
+// Publish comes before Arm, so the agent never underestimates how long the pod may run. The caller reads the deadline again
+// between these two steps, in case the agent has lowered it.
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// These fields are the kill timer's next deadline, its current deadline, and the last deadline written to the fence page.
-	pending, armed, published time.Duration
+	// pending is the deadline that the next Arm step will use, unless the agent lowers it first.
+	pending time.Duration
+	// armed is the kill timer's current deadline, or 0 before the first Arm step.
+	armed time.Duration
+	// published is the deadline that the last Publish step reported to the agent.
+	published time.Duration
 
 	supervisorFaults
 }
 
-// supervisorFaults are bugs that tests inject to check that the model detects them.
+// supervisorFaults are bugs that tests inject to check that the protocol simulation detects them.
 type supervisorFaults struct {
 	startBeforeArming, publishAfterArming bool
 }
@@ -75,8 +80,8 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next returns the next step. The argument page is the pod's current deadline, as read from the fence page. It is 0 if the pod's
-// slot in the page now belongs to another epoch.
+// Next returns the next step. The argument page is the pod's current deadline, as read from the memory shared with the agent. It
+// is 0 if the agent has reused the pod's slot in that memory for another binding.
 func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -84,7 +89,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	case s.armed == 0 && page-now < MinTimeToStart:
 		s.stage = ended
 		return Step{Action: Refuse}
-	case page == 0: // the slot was reassigned, so kill the pod now and do not write to the slot
+	case page == 0:
+		// Another binding now uses the pod's slot in shared memory. Kill the pod now, and do not write to the slot.
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:
@@ -109,8 +115,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. It checks the kill timer's deadline and the deadline in the fence page. Both
-// must be at least MinTimeToStart in the future.
+// MayStart reports whether a container may start. The argument page is the pod's deadline, as read from the memory shared with
+// the agent. Both this deadline and that of the kill timer must be at least MinTimeToStart in the future.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
 	if s.stage == ended || page-now < MinTimeToStart {
 		return false

@@ -20,9 +20,10 @@ const cgroupPrefix = "muster-host-"
 
 // hierarchy is a mounted cgroup hierarchy.
 type hierarchy struct {
-	// mount and own are the paths of the mount point and of this process's cgroup. The second path is empty if the cgroup is not
-	// visible under the mount point.
-	mount, own string
+	// mount is the path of the mount point.
+	mount string
+	// own is the directory of this process's cgroup. It is empty if that cgroup is not visible under the mount point.
+	own string
 	// options lists the controllers of a v1 hierarchy. It is empty for v2.
 	options string
 }
@@ -167,8 +168,8 @@ func removeCgroup(dir string, deadline time.Time) error {
 	}
 }
 
-// Sweep removes the cgroups of hosts whose creating process no longer exists. The kernel frees all other resources of such hosts.
-// New calls Sweep.
+// Sweep removes the cgroups of simulated hosts that were left behind by a dead process. The kernel frees all other resources of
+// such hosts. New calls Sweep.
 func Sweep() error {
 	found, err := hierarchies()
 	if err != nil {

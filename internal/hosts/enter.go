@@ -18,8 +18,8 @@ import (
 
 const runTimeout = 10 * time.Second
 
-// Start starts cmd in a host. The process is a child of the caller, which must wait for it. Its Pid is valid in the caller's PID
-// namespace. Start modifies cmd.SysProcAttr, and does not support Pdeathsig.
+// Start starts cmd in a simulated host. The process is a child of the caller, which must wait for it. cmd.Process.Pid is valid in
+// the caller's PID namespace. Start modifies cmd.SysProcAttr, and does not support Pdeathsig.
 func (n *Net) Start(name string, cmd *exec.Cmd) error {
 	n.mu.Lock()
 	groups := n.host(name).groups

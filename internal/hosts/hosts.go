@@ -28,16 +28,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxHosts is the number of host addresses in the bridge's subnet.
+// MaxHosts is the maximum number of hosts in a Net. The hosts share one /24 subnet.
 const MaxHosts = 254
 
-// network is the bridge's subnet.
+// network is the subnet of the simulated hosts.
 var network = netip.MustParsePrefix("10.80.0.0/24")
 
 // exitTimeout limits the wait for a host's processes to exit.
 const exitTimeout = 10 * time.Second
 
-// Net is a set of hosts on one bridge. It is safe for concurrent use. Its methods panic if a host name is unknown.
+// Net is a set of simulated hosts, connected by a Linux bridge. It is safe for concurrent use. Its methods panic if a host name
+// is unknown.
 type Net struct {
 	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
@@ -59,10 +60,11 @@ type host struct {
 	// addr and mac are the addresses of eth0. SetAddress changes only addr.
 	addr netip.Prefix
 	mac  net.HardwareAddr
-	// port is the name of the bridge's end of the host's veth pair. The other end is eth0.
+	// port is the name of the veth interface that connects the host to the bridge. Its peer is eth0 in the host.
 	port string
-	// cut and drop are the faults set by Cut and Drop.
-	cut  bool
+	// cut is true after Net.Cut has disconnected the host.
+	cut bool
+	// drop is the fraction of the host's packets that are dropped. See Net.Drop.
 	drop float64
 
 	// init is the host's init process, or nil while the host is powered off. The process exits when its stdin is closed. Each

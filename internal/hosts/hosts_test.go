@@ -317,7 +317,7 @@ func TestSetAddressMovesHostAndFreesOldAddress(t *testing.T) {
 	}
 }
 
-// sleeper starts three sleep processes in a host: a direct child, one in a new session, and one in a nested PID namespace.
+// sleeper starts three sleep processes in a host: a direct child, one detached with setsid, and one in a nested PID namespace.
 func (n *network) sleeper(name string) *exec.Cmd {
 	n.t.Helper()
 	cmd := exec.Command("sh", "-c", "(setsid sleep 86400 &) & unshare --pid --fork sleep 86400 & exec sleep 86400")
@@ -509,7 +509,7 @@ func TestNoThreadStaysInHostNamespace(t *testing.T) {
 	})
 }
 
-// The test runs itself as a subprocess, the victim. The victim creates hosts, prints their PIDs and waits to be killed.
+// The test runs itself as a subprocess, the victim. The victim creates hosts, prints the PIDs of their processes, and waits to be killed.
 func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	short(t)
 	if os.Getenv("MUSTER_TEST_VICTIM") != "" {

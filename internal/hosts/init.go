@@ -13,8 +13,9 @@ import (
 // initReady is the output of an init process that has started successfully. Any other output is an error message.
 const initReady = "ready"
 
-// Init implements PID 1 of a host and returns its exit status. It sets the host up and reaps orphans until the creating process
-// closes stdin or exits. The kernel then kills the host's other processes.
+// Init implements PID 1 of a simulated host and returns the exit status. It sets the host up, and then reaps orphans until stdin
+// is closed. This happens at the latest when the process that created the host exits. When PID 1 exits, the kernel kills the
+// host's other processes.
 func Init(hostname string) (status int) {
 	if err := setUp(hostname); err != nil {
 		fmt.Print(err)

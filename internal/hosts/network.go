@@ -92,7 +92,7 @@ func (n *Net) SetAddress(name, to string) error {
 		if err := errors.Join(in.AddrDel(eth0, inet(was)), in.AddrAdd(eth0, inet(h.addr))); err != nil {
 			return err
 		}
-		if err := n.addNeighbours(h, in, eth0); err != nil { // removing the last address flushed the ARP entries
+		if err := n.addNeighbours(h, in, eth0); err != nil { // the kernel dropped the ARP entries together with the old address
 			return err
 		}
 		for _, other := range n.hosts {
@@ -281,7 +281,7 @@ func (n *Net) CutOneWay(from, to string) error {
 	return nil
 }
 
-// dropResolution is the denominator of the drop probability.
+// dropResolution is the range of the random number that decides whether a packet is dropped.
 const dropResolution = 10000
 
 // syncRules atomically replaces the bridge's nftables rules.

@@ -20,7 +20,8 @@ const maxFile = 64 << 10
 type Credentials struct {
 	Key *ecdsa.PrivateKey
 	// Certificate is issued for Key and signed by CA.
-	Certificate, CA *x509.Certificate
+	Certificate *x509.Certificate
+	CA          *x509.Certificate
 }
 
 // NewCredentials combines a key with the DER certificates that a coordinator returned. It checks that cert matches key and is
@@ -55,7 +56,8 @@ func (c *Credentials) Principal() Principal {
 	return p
 }
 
-// TLS returns the credentials as a TLS certificate. The chain includes the CA, because joining clients only know its hash.
+// TLS returns the credentials as a TLS certificate. The chain includes the CA, because a client with a join token knows only the
+// CA's hash.
 func (c *Credentials) TLS() *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{c.Certificate.Raw, c.CA.Raw}, PrivateKey: c.Key, Leaf: c.Certificate}
 }

@@ -38,7 +38,7 @@ var (
 // MaxRequest bounds a certificate signing request, in bytes.
 const MaxRequest = 8 << 10
 
-// Kind is the type of a principal.
+// Kind says whether a [Principal] is a coordinator, a node or a user.
 type Kind string
 
 // The kinds.

@@ -236,7 +236,7 @@ func TestHandshakeVerifiesBothPeers(t *testing.T) {
 	}
 	good := a.issue(coordinator, time.Hour, time.Hour)
 	joining := JoinTLS(Token{CAHash: CAHash(a.cert)})
-	// The impostor appends the real CA to a certificate that another CA has signed.
+	// The impostor's certificate is signed by another CA, but the chain that it presents includes the real CA.
 	impostor := other.issue(coordinator, time.Hour, time.Hour)
 	impostor.CA = a.cert
 	for _, row := range []struct {

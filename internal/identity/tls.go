@@ -48,8 +48,8 @@ func ServerTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	}
 }
 
-// ClientTLS returns a client configuration that accepts any coordinator certificate signed by ca, regardless of the address. If h
-// is nil, the client presents no certificate.
+// ClientTLS returns a client configuration that accepts any coordinator certificate signed by ca, regardless of the server's
+// address. If h is nil, the client presents no certificate.
 func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
 }
@@ -58,7 +58,7 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // from all targets of a job.
 const AnyNode = "node.muster.internal"
 
-// AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake.
+// AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake completes.
 const AgentServerName = "agents.muster"
 
 // AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h has a certificate at the time of the call, the
@@ -74,11 +74,11 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return c
 }
 
-// agentLabelLength is the length of the per-agent prefix of the server name.
+// agentLabelLength is the length of the DNS label that each agent puts in front of AgentServerName.
 const agentLabelLength = 32
 
-// agentName returns AgentServerName prefixed with a label unique to the agent. The label is derived from the private key so that
-// others cannot compute it from the certificate, which is public.
+// agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The label is derived from the private
+// key so that others cannot compute it from the certificate, which is public.
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
@@ -88,8 +88,8 @@ func agentName(cert *tls.Certificate) string {
 	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName extracts an agent's server name from a raw TLS ClientHello. The result includes the per-agent prefix, if there is
-// one. It is "" if the client is not an agent.
+// FindAgentName returns the server name (SNI) that an agent has sent in a raw TLS ClientHello. The result includes the prefix
+// added by AgentTLS, if there is one. It is "" if the client is not an agent.
 func FindAgentName(hello []byte) string {
 	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {

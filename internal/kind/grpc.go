@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Verb names a standard method. For the kind Pod, the verb List is the method ListPods of PodService.
+// Verb names one of the standard gRPC methods of a kind. For example, the verb List of the kind Pod is PodService.ListPods.
 type Verb string
 
 // The standard methods. A kind's service may lack some of them.
@@ -92,7 +92,7 @@ type Handlers struct {
 }
 
 // ServiceDesc returns the kind's gRPC service, whose standard methods are implemented by the handlers in h. Interceptors see the
-// generated message types.
+// generated message types, not Request and Response.
 //
 // The second argument is the generated service description. It supplies all methods that h does not implement. Pass the zero
 // value if h implements every method.

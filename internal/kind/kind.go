@@ -37,7 +37,7 @@ type Info struct {
 	Namespaced bool
 	// Family is the prefix of the kind's keys in the store. It must never change.
 	Family string
-	// Roles controls access to the standard methods.
+	// Roles controls who may read, write and delete objects of this kind.
 	Roles Roles
 	// Form decodes and encodes the kind's manifests. It is nil if users can't apply the kind.
 	Form *manifest.Form
@@ -61,22 +61,23 @@ func (r Roles) For(v Verb) identity.Role {
 	return ""
 }
 
-// Kind is a declared kind. Its functions panic if they are passed an object of another kind.
+// Kind describes one kind of API object, such as Pod. Its functions panic if they are passed an object of another kind.
 type Kind struct {
 	Info
 	// ToProto and FromProto convert between the Go value, such as *spec.Pod, and the protobuf message.
 	ToProto   func(spec.Object) Message
 	FromProto func(Message) (spec.Object, error)
-	// Admit applies defaults to an object that a user wrote, and returns its errors and warnings.
+	// Admit applies defaults to an object that a user wrote, validates it, and returns the errors and warnings.
 	Admit func(spec.Object, spec.Options) []spec.FieldError
 	// AdmitUpdate compares the old object with the updated object, and returns an error for each forbidden change. It may copy
 	// values that the server allocated, such as a cluster IP, into the updated object.
 	AdmitUpdate func(old, updated spec.Object) []spec.FieldError
-	// Encode returns an object in its Kubernetes form, including its status.
+	// Encode returns an object as a Kubernetes manifest, including its status.
 	Encode func(Message) (manifest.JSON, error)
-	// Columns is the header of the kind's table, and Row returns one cell for each column.
+	// Columns is the header of the table that "muster get" prints.
 	Columns []Column
-	Row     func(Message) []string
+	// Row returns an object's table row, with one cell for each of Columns.
+	Row func(Message) []string
 
 	message Message // a nil pointer of the kind's message type
 	record  wire.Record
@@ -147,7 +148,7 @@ func All() []*Kind {
 	return slices.SortedFunc(slices.Values(all), func(a, b *Kind) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// Records returns the stored form of every kind, for wire.Codec.
+// Records describes to wire.Codec how to encode the objects of each kind in the store.
 func Records() []wire.Record {
 	var records []wire.Record
 	for _, k := range all {

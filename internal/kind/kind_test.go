@@ -27,7 +27,7 @@ func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	}
 }
 
-// This test also fails if a kind uses the same key prefix (Family) in the store as an internal record.
+// This test also fails if a kind's key prefix in the store, Info.Family, is already used for muster's internal data.
 func TestEveryKindSurvivesTheStore(t *testing.T) {
 	codec := wire.Codec{Kinds: Records()}
 	for _, k := range All() {

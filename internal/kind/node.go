@@ -69,7 +69,7 @@ func nodeStatus(n *musterv1.Node) string {
 	return text
 }
 
-// nodeCause explains a node's verdict. It also mentions disk problems, because an agent needs a writable disk to open a session.
+// nodeCause explains a node's verdict. If the node can't start pods, for example because its disk is full, it adds that reason.
 func nodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetFacts().GetCannotStart(); why != "" {

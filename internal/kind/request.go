@@ -12,8 +12,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Request has the fields of all standard requests. Each struct tag is the name of a protobuf field; see the .proto files for its
-// meaning. A method ignores any field that does not exist in its request message.
+// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag is the name
+// of a protobuf field; see the .proto files for its meaning. A method ignores any field that does not exist in its request
+// message.
 type Request struct {
 	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
 	Namespace string `proto:"namespace"`
@@ -32,7 +33,7 @@ type Request struct {
 	ValidateOnly bool `proto:"validate_only"`
 }
 
-// Response has the fields of all standard responses.
+// Response combines the response fields of Get, List, Watch, Create, Update and Delete for all kinds.
 type Response struct {
 	Object   Message
 	Result   musterv1.WriteResult `proto:"result"`

@@ -40,7 +40,7 @@ func TestJSONAndYAMLDecodeAlike(t *testing.T) {
 	}
 }
 
-// countErrors counts the errors and warnings of all objects, and checks that the last entry reports omitted errors.
+// countErrors counts the errors and warnings of all objects. It checks that the last error says how many more were omitted.
 func countErrors(t *testing.T, objects []Object) int {
 	t.Helper()
 	n := 0

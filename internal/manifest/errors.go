@@ -32,8 +32,7 @@ func (d *decoder) warn(path, message string) {
 // full reports whether the document has reached MaxErrors.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
-// record adds an error or warning to the object. Once the document has reached the limit (see MaxErrors), further entries are
-// only counted.
+// record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings are only counted.
 func (d *decoder) record(f spec.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
@@ -54,7 +53,7 @@ func (d *decoder) record(f spec.FieldError) {
 	d.object.Errors = append(d.object.Errors, f)
 }
 
-// reportOmitted adds an entry with the number of omitted errors and warnings, if there are any.
+// reportOmitted appends a final message to Object.Errors if errors or warnings were omitted because of MaxErrors.
 func (d *decoder) reportOmitted() {
 	if d.counts.omitted == 0 {
 		return

@@ -20,7 +20,7 @@ const (
 	supported fieldSupport = iota + 1
 	// ignored means that the field is dropped with a warning.
 	ignored
-	// nested means that the field is an object or a list of objects. Each of its child fields has a separate entry in the table.
+	// nested means that the field is an object or a list of objects. Its child fields are looked up separately in the fieldTable.
 	nested
 )
 
@@ -45,7 +45,8 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 // acceptedValues lists the values that Decode accepts for otherwise unsupported fields, as JSON. These values describe what
 // muster does anyway, and most of them are Kubernetes' defaults.
 //
-// Each key is a path suffix. For a list field, the values apply to its items. The zero value of a non-pointer field is always accepted.
+// Each key matches the end of a field's path. For a list field, the values apply to its items. The zero value of a non-pointer
+// field is always accepted.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.os":                  {`{"name":"linux"}`},
@@ -149,8 +150,9 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource detects a misleading second error. When a volume's source is rejected as unsupported, validation also reports a
-// missing hostPath for that volume. The function reports whether the two paths belong to such a pair of errors, in that order.
+// isVolumeSource reports whether two field paths refer to the same problem. The first path must be a volume's unsupported source,
+// and the second the hostPath of that volume. Validation reports a missing hostPath for such a volume, which would mislead the
+// user.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

@@ -68,7 +68,7 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 	d.reportUnsupported(typed, f.fields())
 	d.addValidationErrors(f.check(f.read(fields, &pass{decoder: d, validating: true})))
 	if !d.object.Failed() {
-		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // decode again, because f.check added defaults to the first copy
+		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // decode again, because f.check added defaults to the first result
 	}
 }
 

@@ -33,8 +33,8 @@ const (
 
 // Limits on the errors that Decode reports for one document. A List counts as one document, regardless of the number of its items.
 const (
-	// MaxErrors is the maximum number of listed errors and warnings. If there are more, one extra entry reports how many were
-	// omitted. Warnings may use only half of the limit, so that they cannot hide the first errors.
+	// MaxErrors is the maximum number of errors and warnings that Decode lists for one document. If there are more, a final
+	// message reports how many were omitted. Warnings may use only half of the limit, so that they cannot hide the first errors.
 	MaxErrors = 100
 	// maxText is the maximum length in bytes of an object's name and of each string in an error. Longer strings are truncated.
 	maxText = 1024
@@ -64,11 +64,11 @@ type Object struct {
 	Value spec.Object
 	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
 	AnyReplicas bool
-	// Errors lists the errors and warnings with their Kubernetes field paths. All items of a List share the limit MaxErrors, so
-	// this slice can be empty for a failed item. In that case, Decode appends an extra Object of the kind List, which reports the
-	// number of omitted errors.
+	// Errors lists the errors and warnings with their Kubernetes field paths. All items of a List share the limit MaxErrors. If
+	// earlier items have reached it, this slice is empty even for a failed item. Decode then appends an extra Object of the kind
+	// List, which reports the number of omitted errors.
 	Errors []spec.FieldError
-	// ServerFields is nil unless Options.KeepServerFields is set.
+	// ServerFields contains the manifest's fields that only the server may set. It is nil unless Options.KeepServerFields is set.
 	ServerFields []ServerField
 
 	failed bool
@@ -202,7 +202,7 @@ const (
 	noAPI  = "has no effect: pods get no access to a Kubernetes API"
 )
 
-// unstoredKinds are the kinds that Decode accepts although they have no Form.
+// unstoredKinds are the kinds that Decode accepts although muster does not store them.
 var unstoredKinds = map[string]struct{ version, warning string }{
 	"List":               {version: "v1"},
 	"Namespace":          {"v1", "is ignored: namespaces are created automatically"},
@@ -223,7 +223,7 @@ var unsupportedKinds = []string{
 	"ResourceQuota", "RuntimeClass", "StatefulSet", "StorageClass", "ValidatingWebhookConfiguration", "VolumeSnapshot",
 }
 
-// identify reads the object's kind, name and namespace, and reports whether a Form can decode the object.
+// identify reads the object's kind, name and namespace. It reports whether muster stores objects of this kind and apiVersion.
 func (d *decoder) identify(fields map[string]any) bool {
 	meta, _ := fields["metadata"].(map[string]any)
 	name, _ := meta["name"].(string)

@@ -52,7 +52,7 @@ func lines(problems []spec.FieldError) []string {
 	return out
 }
 
-// Each testdata/NAME.golden has the errors of NAME.yaml and shows which objects would be stored.
+// For each testdata/NAME.yaml, NAME.golden lists the expected errors and the objects that would be stored.
 func TestErrorsMatchGoldenFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.yaml")
 	if err != nil || len(files) == 0 {
@@ -268,8 +268,8 @@ func TestAliasesAreExpanded(t *testing.T) {
 	}
 }
 
-// leaves calls the callback f for every leaf field of the type t. The callback receives the field's path and a setter function.
-// The setter fills in only that field in a value of type t, and gives each list on the path one item.
+// leaves calls f for every leaf field of type t, with the field's path and a function named fill. Given a value of type t, fill
+// sets only that field. It creates the field's parents, with one item in each list.
 func leaves(t reflect.Type, path string, depth int, f func(path string, fill func(reflect.Value))) {
 	switch {
 	case t == reflect.TypeFor[resource.Quantity](), t == reflect.TypeFor[intstr.IntOrString](), t == reflect.TypeFor[metav1.Time](),
@@ -388,7 +388,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 	}
 }
 
-// convertWithZeroLeaf converts an object in which a field's parent structs exist, but the field itself is zero.
+// convertWithZeroLeaf is like convert(fill), but resets the field that fill sets. The field's parent structs remain.
 func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)

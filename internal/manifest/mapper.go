@@ -30,9 +30,9 @@ type Mapper struct {
 // pass is the state that all Mappers of one manifest share.
 type pass struct {
 	decoder *decoder   // collects errors; nil when encoding
-	listed  fieldTable // nil unless listing
-	// validating is set if the decoded value is used only for validation. Mappings must then keep all list items, so that the
-	// indexes in error messages match the manifest.
+	listed  fieldTable // collects the supported fields; nil when decoding or encoding
+	// validating is set if the decoded value is used only for validation. Mapping functions must then not drop unsupported list
+	// items, so that the indexes in error messages match the manifest.
 	validating bool
 }
 
@@ -109,8 +109,9 @@ func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	return m.Object(name)
 }
 
-// oneOf maps a set of mutually exclusive objects. When decoding, it yields the first of these objects that is present in the
-// manifest. When encoding, it yields the selected object. When listing fields, it yields all of the objects.
+// oneOf maps mutually exclusive fields, such as the sources of a volume. When decoding, it yields the first of these fields that
+// is present in the manifest. When encoding, it yields the selected field. When listing the supported fields, it yields all of
+// them.
 func (m *Mapper) oneOf(selected string, names ...string) iter.Seq2[string, *Mapper] {
 	return func(yield func(string, *Mapper) bool) {
 		for _, name := range names {
@@ -128,8 +129,8 @@ func (m *Mapper) Ignore(names string) {
 	}
 }
 
-// emit adds fields to the output, but does not overwrite fields that are already set. It does nothing when decoding. Field omits
-// zero values, so call emit after Field if a field must always appear in the output.
+// emit adds fields to the JSON that is being encoded, but does not overwrite fields that are already set. It does nothing when
+// decoding. Mapper.Field omits zero values, so call emit after it if a field must always appear in the output.
 func (m *Mapper) emit(fields JSON) {
 	if !m.encoding() {
 		return

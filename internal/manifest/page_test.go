@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// page is the document that lists the supported fields. The text below the marker line is generated from the mapping functions.
+// page is the document that lists the supported fields. Everything in it after the line in mark is generated.
 const (
 	page = "../../docs/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
@@ -19,13 +19,13 @@ const (
 // known lists the kinds in the order in which docs/kubernetes.md describes them.
 var known = []*Form{PodForm, DeploymentForm, ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm}
 
-// row is one row of a generated table. It groups the fields of one struct by their level of support.
+// row is one row of a table in docs/kubernetes.md. It groups the fields of one struct by their level of support.
 type row struct {
 	path                       string
 	supported, warned, refused []string
 }
 
-// rows returns the rows of a struct and of its nested structs.
+// rows returns the documentation table's rows for the struct t and its nested structs.
 func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
@@ -55,7 +55,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below returns the rows for the given path and for its nested fields. The paths in the result are relative to the given path.
+// below returns the rows that describe the field at path and its nested fields. It removes the prefix path from each row's path.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -138,7 +138,7 @@ func TestDocsListEveryField(t *testing.T) {
 	if rest != generated() {
 		t.Errorf("%s is stale: UPDATE_GOLDEN=1 go test ./internal/manifest", page)
 	}
-	// Every field must appear on the page, either by itself or through a parent.
+	// docs/kubernetes.md must list every field, or one of the field's parents.
 	for _, k := range known {
 		n := 0
 		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {
@@ -153,8 +153,8 @@ func TestDocsListEveryField(t *testing.T) {
 	}
 }
 
-// supportOf returns the support level of a field. A field that is not in the table gets its level from its closest listed parent.
-// The boolean is false if the field itself is marked as nested.
+// supportOf returns the support level of the leaf field at path. A field that is not in the table is unsupported, unless a parent
+// is supported or ignored as a whole. The boolean is false if the table wrongly says that the leaf has nested fields.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := table[at]; {

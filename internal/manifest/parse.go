@@ -109,7 +109,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 
 // hasLoneSurrogate reports whether a string in doc contains an unpaired UTF-16 surrogate escape. doc must be valid JSON.
 func hasLoneSurrogate(doc []byte) bool {
-	half := func(escape []byte) rune { // escape starts with \uXXXX
+	half := func(escape []byte) rune { // parses the \uXXXX at the start of escape
 		n, _ := strconv.ParseUint(string(escape[2:6]), 16, 16)
 		return rune(n)
 	}
@@ -158,7 +158,7 @@ func checkYAML(doc []byte) string {
 	return ""
 }
 
-// fits subtracts the minimum size of v from budget, and reports whether the budget was large enough.
+// fits subtracts the approximate size of v in bytes from *budget. It reports whether *budget was large enough.
 func fits(v any, budget *int) bool {
 	*budget--
 	switch v := v.(type) {

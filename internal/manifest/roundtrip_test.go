@@ -30,7 +30,7 @@ func TestEncodeThenDecodeReturnsTheSameObject(t *testing.T) {
 				t.Fatalf("Encode modified the object:\n%s", diff)
 			}
 
-			// Random objects are not valid, so this skips the validation that Decode adds.
+			// Run the steps of Decode without its validation, which random objects would fail.
 			takeServerFields(fields)
 			text, _ := json.Marshal(fields)
 			d, typed := discardErrors(), reflect.New(form.schema).Interface()
@@ -162,7 +162,7 @@ func restrictValue(t *rapid.T, value any) {
 	}
 }
 
-// keepOne keeps one randomly chosen variable and sets all the others to zero.
+// keepOne picks one of the pointers at random, and zeroes the variables that the others point to.
 func keepOne(t *rapid.T, pointers ...any) {
 	keep := rapid.IntRange(0, len(pointers)-1).Draw(t, "alternative")
 	for i, p := range pointers {

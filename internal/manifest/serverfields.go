@@ -52,7 +52,7 @@ func normalize(v any) any {
 	return plain
 }
 
-// WithoutServerFields returns a copy of an encoded object without its server-set fields.
+// WithoutServerFields returns a copy of an object in Kubernetes form, without the fields that the coordinator sets.
 func WithoutServerFields(object any) any {
 	plain := normalize(object)
 	if fields, ok := plain.(map[string]any); ok {

@@ -52,7 +52,7 @@ func mapServicePort(m *Mapper, p *spec.ServicePort) {
 	m.Field("nodePort", &p.NodePort)
 }
 
-// subset is a group of endpoints with the same ports. Kubernetes lists endpoints by subset, while spec.Endpoints is flat.
+// subset is a group of endpoints with the same ports. Kubernetes groups endpoints in this way, but spec.Endpoints has a single list.
 type subset struct {
 	ready, notReady []spec.Endpoint
 	ports           []spec.EndpointPort
@@ -104,7 +104,7 @@ func mapEndpointPort(m *Mapper, p *spec.EndpointPort) {
 	}
 }
 
-// groupByPorts returns the subsets of the endpoints in a stable order.
+// groupByPorts groups the endpoints that have the same ports. The order of the groups is deterministic.
 func groupByPorts(endpoints []spec.Endpoint) (subsets []subset) {
 	byPorts := map[string]subset{}
 	for _, e := range endpoints {

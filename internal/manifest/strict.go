@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unmarshalStrict unmarshals JSON into the target, and records an error for each unknown field or wrong type. It needs the same
-// JSON both as text (j) and as a parsed map (v). It returns false if the target is unusable.
+// unmarshalStrict unmarshals the JSON text j into target. v must be the parsed form of j. Each unknown field or wrong type is
+// recorded as an error. The result is false if target could not be filled.
 func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	before := *d.counts
 	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
@@ -45,7 +45,7 @@ var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 // take very long.
 var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// checkType reports the parts of a JSON value that do not match the type t. It returns false if unmarshaling would fail.
+// checkType records an error for each part of the JSON value v that does not match type t. It returns false if unmarshaling would fail.
 func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	if v == nil {
 		return true
@@ -133,7 +133,7 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	return ok
 }
 
-// checkBase64 reports an error unless v is a base64 string. The error omits the value, which may be secret.
+// checkBase64 reports whether v is a base64 string, and records an error if it is not. The error omits the value, which may be secret.
 func (d *decoder) checkBase64(path string, v any) bool {
 	text, is := v.(string)
 	if is {
@@ -196,7 +196,7 @@ type field struct {
 	index []int
 }
 
-// jsonFieldCache has the results of jsonFields by type.
+// jsonFieldCache caches the result of jsonFields for each type.
 var jsonFieldCache sync.Map
 
 // jsonFields returns the fields of a struct with their JSON names. It includes the fields of inlined structs.

@@ -100,14 +100,14 @@ func (m *Mapper) intOrPercent(name string, p **spec.IntOrPercent) {
 	}
 }
 
-// Quantities are limited so that their sums over a pod cannot overflow.
+// These limits on a single quantity ensure that the sum over a pod's containers cannot overflow.
 const (
 	maxMilliCPU = 1_000_000_000
 	maxMemory   = 1 << 50
 )
 
-// amount returns the quantity q in units of the given scale, rounded up. If the result is negative or above the limit, it reports
-// an error for the named field.
+// amount returns q in units of the given scale, rounded up. If q is negative or above the limit, amount records an error for the
+// named field and returns 0.
 func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, limit int64) int64 {
 	switch {
 	case q.Sign() < 0:

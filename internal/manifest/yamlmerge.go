@@ -19,7 +19,8 @@ func yamlToJSON(doc []byte) ([]byte, error) {
 	if err == nil || !mergeKey.Match(doc) {
 		return j, err
 	}
-	// Kubernetes' parser treats an overridden key as a duplicate, so the merges are resolved first.
+	// Kubernetes' parser reports a duplicate if a mapping overrides a key from "<<". Expand each "<<" with another parser, then
+	// try again.
 	var root yamlv3.Node
 	if yamlv3.Unmarshal(doc, &root) != nil || len(root.Content) == 0 {
 		return nil, err

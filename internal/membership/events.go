@@ -70,7 +70,7 @@ func (m *Membership) next() (Change, bool) {
 }
 
 const (
-	// conflictExpiry is the timeout of a name conflict. A conflict counts as resolved if memberlist has not reported it for this long.
+	// conflictExpiry is how long memberlist must stop reporting a name conflict before the conflict counts as resolved.
 	conflictExpiry = 2 * maxRejoin
 	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are normal after a restart at a
 	// new address.
@@ -79,8 +79,9 @@ const (
 
 // nameConflict tracks another process that uses this member's name.
 type nameConflict struct {
-	// These fields record when the conflict was first seen, last seen and last logged.
-	since, last, logged time.Time
+	since  time.Time // when the conflict was first seen
+	last   time.Time // when the conflict was last seen
+	logged time.Time // when the conflict was last logged
 }
 
 // NotifyConflict implements memberlist.ConflictDelegate. It is called when two addresses claim the same member name.

@@ -44,7 +44,7 @@ const (
 	leaveTimeout = time.Second
 	// departedRetention is how long a member stays in the member list after it has died or left.
 	departedRetention = time.Hour
-	// maxDeparted limits the number of departed members in the list.
+	// maxDeparted limits how many members stay in the member list after they have died or left.
 	maxDeparted = 10_000
 )
 
@@ -71,7 +71,7 @@ const (
 	Coordinator Role = "coordinator"
 )
 
-// Member is the local view of one agent or coordinator.
+// Member describes an agent or coordinator, as this process sees it.
 type Member struct {
 	// Name is unique in the cluster. An agent uses its node's name.
 	Name  string
@@ -83,8 +83,8 @@ type Member struct {
 	Since time.Time
 }
 
-// Change describes a member after its state or metadata has changed. If a member restarts quickly, its state stays Alive, and the
-// restart is visible only as a new value of Meta.Run.
+// Change describes a member after its state or metadata has changed. A member that restarts quickly stays Alive, but gets a new
+// random ID in Meta.Run.
 type Change struct{ Member }
 
 // Config configures the local member.
@@ -101,7 +101,7 @@ type Config struct {
 	// Advertise is the IP address or host name at which peers reach this member. A host name is resolved only once. If Advertise
 	// is empty, the address of Sockets is used. In that case, Sockets must not be bound to 0.0.0.0 or [::].
 	Advertise string
-	// Meta is published to the other members. This package sets its Run and Leaving fields.
+	// Meta is published to the other members. This package sets Meta.Run and Meta.Leaving.
 	Meta Meta
 	// Seeds, if not nil, returns the HOST:PORT addresses through which this member joins the cluster. It is called at least every
 	// 30 s. On an agent, it returns the addresses of the coordinators. On a coordinator, it also returns the addresses of the
@@ -130,7 +130,7 @@ type Membership struct {
 	exchange *exchange
 
 	mu sync.Mutex
-	// list is set only while Run is running.
+	// list is nil before Run starts and after the shutdown begins.
 	list    *memberlist.Memberlist
 	leaving bool
 	members map[string]Member
@@ -139,7 +139,7 @@ type Membership struct {
 	// pending lists the members whose changes have not been passed to Deps.Changed yet, oldest first. Each member appears at most once.
 	pending  []string
 	conflict nameConflict
-	wake     chan struct{} // has capacity 1
+	wake     chan struct{} // signals an addition to pending; has capacity 1
 	rejoin   chan struct{} // Rejoin signals this channel, which has capacity 1
 }
 
@@ -273,8 +273,8 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 	}
 }
 
-// Rejoin contacts the seeds immediately and resets the backoff. Call it when the local network recovers. After a long partition,
-// both sides consider each other dead until one of them rejoins.
+// Rejoin contacts the addresses from Config.Seeds immediately and resets the retry backoff. Call it when the local network
+// recovers. After a long partition, both sides consider each other dead until one of them rejoins.
 func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
@@ -349,8 +349,8 @@ func (m *Membership) Members() []Member {
 	return slices.SortedFunc(maps.Values(m.members), func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
 }
 
-// size returns the highest number of members seen so far. The size limit of incoming streams is based on this number. The current
-// number could be too low after a long partition, and a peer's full member list would then exceed the limit.
+// size returns the highest number of members seen so far. It determines how many bytes a peer may send over one TCP connection.
+// The current number would not work: after a long partition, a peer's member list can be much longer than the local one.
 func (m *Membership) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -663,7 +663,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	}
 	start := time.Now()
 	for {
-		// Member is not enough here: it can report n1 before c has finished starting.
+		// Poll with ping. The Member method can return n1 before c is able to send pings.
 		if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
 			break
 		}

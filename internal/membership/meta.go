@@ -16,11 +16,12 @@ type Meta struct {
 	Run string `json:"n,omitempty"`
 	// Zone is the failure domain. All members with an empty Zone share one domain.
 	Zone string `json:"z,omitempty"`
-	// Guard, API and HTTP are HOST:PORT addresses. Guard is the address of a node's guard, API is the address of a coordinator's
-	// gRPC API, and HTTP is the address of the HTTPS server.
+	// Guard is the HOST:PORT address of a node's guard.
 	Guard string `json:"g,omitempty"`
-	API   string `json:"a,omitempty"`
-	HTTP  string `json:"h,omitempty"`
+	// API is the HOST:PORT address of a coordinator's gRPC API.
+	API string `json:"a,omitempty"`
+	// HTTP is the HOST:PORT address of the member's HTTPS server.
+	HTTP string `json:"h,omitempty"`
 	// Leaving is set before a graceful shutdown.
 	Leaving bool `json:"l,omitempty"`
 }
@@ -53,7 +54,7 @@ func (d *delegate) NodeMeta(int) []byte {
 	defer m.mu.Unlock()
 	meta := m.cfg.Meta
 	meta.Leaving = m.leaving
-	b, _ := meta.encode() // New has checked that the metadata fits
+	b, _ := meta.encode() // New has checked the size limit
 	return b
 }
 

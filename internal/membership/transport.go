@@ -24,17 +24,17 @@ const (
 	maxPacket = 1 << 16
 	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the process is starved of CPU.
 	receiveBuffer = 2 << 20
-	// maxStreamBytes limits the total size of all incoming streams. Without a limit, an unauthenticated peer could exhaust
-	// memory: memberlist allocates up to three times the size of a message before authenticating it. For comparison, a list of
-	// 5,000 members takes at most 3.6 MB.
+	// maxStreamBytes limits the bytes received over all open incoming TCP connections together. Without a limit, an
+	// unauthenticated peer could exhaust memory: memberlist allocates up to three times the size of a message before
+	// authenticating it. For comparison, a list of 5,000 members takes at most 3.6 MB.
 	maxStreamBytes = 12 << 20
-	// streamCost is the fixed overhead of a stream, in bytes.
+	// streamCost is the number of bytes that each connection counts toward maxStreamBytes, in addition to its data.
 	streamCost = 16 << 10
-	// An incoming stream carries the sender's member list. Its size is limited to streamBase bytes, plus streamPerMember bytes
+	// An incoming TCP connection carries the sender's member list. It may deliver streamBase bytes, plus streamPerMember bytes
 	// for each known member.
 	//
-	// The limit does not prevent a new member from joining a large cluster. The new member opens the stream itself, and outgoing
-	// streams have no limit.
+	// A new member knows few members, but can still join a large cluster. It opens the connection itself, and outgoing
+	// connections have no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond

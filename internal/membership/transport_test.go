@@ -123,7 +123,7 @@ func TestStreamBudgetEvictsOldStreamsAndFitsLargeClusters(t *testing.T) {
 	for range streams {
 		send(1 << 20)
 	}
-	for range streams / 2 { // wait until the oldest streams are evicted
+	for range streams / 2 { // wait until the transport closes the oldest connections
 		<-arrived
 	}
 	const state = 5000 * (memberlist.MetaMaxSize + 200)

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// A check sends three pings to the agent, 150 ms apart.
+	// Check pings the node's agent three times, 150 ms apart.
 	pings        = 3
 	pingInterval = 150 * time.Millisecond
 	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
 	resendInterval = 250 * time.Millisecond
 	// maxRequests limits the outgoing requests in flight. Further requests fail with ErrBusy.
-	//
+	maxRequests = 256
 	// maxChecks limits the incoming requests that are served concurrently. Further requests are dropped.
-	maxRequests, maxChecks = 256, 16
-	// maxCachedResults limits the size of a witness's cache. If a request arrives twice, the witness answers from the cache.
+	maxChecks = 16
+	// maxCachedResults limits how many results a witness remembers in order to answer repeated requests.
 	maxCachedResults = 256
 	// maxMessage limits a message, in bytes, so that it fits in one datagram.
 	maxMessage = 1024
@@ -40,9 +40,10 @@ var (
 type Request struct {
 	// Node is the member's name.
 	Node string
-	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used. Guard is the
-	// HOST:PORT address of the node's guard. If it is empty, the guard is not queried and is reported as GuardSilent.
-	Gossip, Guard string
+	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used.
+	Gossip string
+	// Guard is the HOST:PORT address of the node's guard. If it is empty, the guard is not queried and is reported as GuardSilent.
+	Guard string
 }
 
 // Reachability is the result of checking a node's agent and guard from one member.
@@ -151,7 +152,8 @@ func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	if len(a.waiting) >= maxRequests {
 		return 0, nil, ErrBusy
 	}
-	id := rand.Uint64() // not a counter: after a restart, it would repeat IDs that are still in a witness's cache
+	// The ID is random. A counter would repeat IDs after a restart, and a witness could answer with an old cached result.
+	id := rand.Uint64()
 	a.waiting[id] = make(chan Reachability, 1)
 	return id, a.waiting[id], nil
 }

@@ -25,7 +25,7 @@ type mutant struct {
 var suites = map[string]struct {
 	// run is a pattern for "go test -run". It excludes slow tests.
 	run string
-	// rapid is true if the package has property tests. They need a flag that stops them from writing failure files.
+	// rapid is true if the package's tests use the rapid library. They need a flag that stops them from writing failure files.
 	rapid bool
 }{
 	"agent/health": {rapid: true}, "agent/pod": {rapid: true}, "agent/prober": {}, "internal/spec": {rapid: true}, "internal/event": {},
@@ -67,8 +67,8 @@ func TestEveryMutantIsDetected(t *testing.T) {
 	}
 }
 
-// chapter returns the group to which a rule belongs. In chapters 3 and 5, each section is a group, so rule 5.2.9 is in group 5.2.
-// Every other chapter is a single group, so rule 8.5 is in group 8.
+// chapter returns the group of a rule in docs/probes.md. This is usually the first number: rule 8.5 is in group 8. Chapters 3 and
+// 5 are split further: rule 5.2.9 is in group 5.2.
 func chapter(rule string) string {
 	parts := strings.Split(rule, ".")
 	if parts[0] != "3" && parts[0] != "5" || len(parts) < 2 {

@@ -68,7 +68,7 @@ func withKubernetesPath(f FieldError) FieldError {
 
 const duplicatePaths = "conflicting duplicate paths"
 
-// isIntended reports whether the error is listed in differences.
+// isIntended reports whether f is a known, intended difference. ours is true if only muster reports f, and false if only Kubernetes does.
 func isIntended(ours bool, f FieldError) bool {
 	path := withoutIndexes(f.Path)
 	for i := range differences {
@@ -89,11 +89,11 @@ var (
 	owner  = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
-// Compare takes the errors that Kubernetes and muster report for a pod, in that order. It returns two lists: the errors that only
-// Kubernetes reports, and the errors that only muster reports. It skips intended differences.
+// Compare compares Kubernetes' errors for a pod (wanted) with muster's errors (got). It returns the errors that only Kubernetes
+// reports (missed) and those that only muster reports (extra). It skips intended differences.
 //
-// If both systems reject a volume, Compare ignores the errors in that volume's fields. The same applies to the source of an
-// environment variable.
+// Both systems may reject a volume as a whole, for example because it has two types. Compare then ignores the errors in the
+// volume's fields. The same applies to the source of an environment variable.
 func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
 		got[i] = withKubernetesPath(got[i])
@@ -123,8 +123,8 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 		case strings.HasSuffix(f.Path, ".sleep"):
 			return slices.ContainsFunc(got, func(g FieldError) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
 		case strings.Contains(f.text, duplicatePaths):
-			// Kubernetes rejects duplicate paths only in projected volumes. If such a path also has another error, muster reports
-			// only that other error.
+			// Kubernetes rejects duplicate file paths only in projected volumes. If a duplicate path is also invalid, muster
+			// reports only that it is invalid.
 			return !strings.HasSuffix(f.Path, ".projected") || both(func(g FieldError) bool { return strings.HasPrefix(g.Path, f.Path+".") })
 		}
 		return false

@@ -30,8 +30,8 @@ var numbers = func() (all [1000]int) {
 	return all
 }()
 
-// pick usually returns a value from the first list, whose values are valid. With a probability of t.flaws/1000, it returns a
-// value from the second list, whose values may be invalid.
+// pick returns a random element of right, which has valid values. With a probability of t.flaws/1000, it uses odd instead, whose
+// values may be invalid.
 func pick[V any](t draw, right, odd []V) V {
 	if len(odd) > 0 && t.upTo(1000) < t.flaws {
 		return rapid.SampledFrom(odd).Draw(t.T, "")

@@ -24,7 +24,7 @@ const golden = "../manifest/testdata/oracle.jsonl"
 
 var update = flag.Bool("update", false, "regenerate "+golden)
 
-// muster must report the same errors and apply the same defaults as Kubernetes, except for the listed differences.
+// muster must report the same errors and apply the same defaults as Kubernetes, except as listed in differences.go.
 func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
 	pods, invalid, counts := 0, 0, map[string]int{}
 	rapid.Check(t, func(r *rapid.T) {
@@ -60,7 +60,7 @@ func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
 	rare := slices.MinFunc(slices.Sorted(maps.Keys(counts)), func(a, b string) int { return counts[a] - counts[b] })
 	t.Logf("%d pods, %d of them invalid, %d fields; the rarest, %s, in %d", pods, invalid, len(counts), rare, counts[rare])
 	if pods < 1000 {
-		return // the sample is too small for the coverage checks
+		return // too few pods to check how often each field is set
 	}
 	if invalid*10 < pods*3 {
 		t.Errorf("%d of %d pods are invalid, want 30 in a hundred", invalid, pods)

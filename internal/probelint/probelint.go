@@ -18,11 +18,15 @@ import (
 
 // Warning is one violation of a rule.
 type Warning struct {
-	// Rule is the name of the rule. Path is the Kubernetes path of the field.
-	Rule, Path string
-	Container  string
-	// Message describes the problem. Fix describes how to solve it.
-	Message, Fix string
+	// Rule is the name of the rule, such as "no-liveness".
+	Rule string
+	// Path is the Kubernetes path of the field.
+	Path      string
+	Container string
+	// Message describes the problem.
+	Message string
+	// Fix describes how to solve the problem.
+	Fix string
 }
 
 // String formats the warning as one line.
@@ -42,14 +46,14 @@ const (
 
 // Measured contains observations of a probe in a running pod.
 type Measured struct {
-	// Output is the output of the last attempt. LimitShare is the fraction of the container's CPU limit that the probe uses, or
-	// negative if unknown.
-	Output     string
+	// Output is the output of the last attempt.
+	Output string
+	// LimitShare is the fraction of the container's CPU limit that the probe uses. It is negative if unknown.
 	LimitShare float64
 }
 
-// Pod checks all probes of s and returns the warnings. The first argument is the field path of s. The optional callback provides
-// measurements of a probe from a running pod.
+// Pod checks all probes of s and returns the warnings. Their field paths start with the argument at, such as "spec". If measured
+// is not nil, it provides observations of a probe in a running pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -92,7 +96,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // accept 1 s for both, which is Kubernetes' minimum
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // allow 1 s for both: Kubernetes has no shorter timeout
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")

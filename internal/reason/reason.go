@@ -17,19 +17,23 @@ const (
 	NodeQuarantined = "NODE_BARRED"
 	LeaseSealed     = "LEASE_SEALED"
 	SessionStale    = "SESSION_STALE"
-	// NodeExists means that a join token was rejected because the node already exists. Revoked means that a certificate was
-	// rejected because its node was deleted.
+	// NodeExists means that a join token was rejected because the node already exists.
 	NodeExists = "NODE_EXISTS"
-	Revoked    = "CERTIFICATE_REVOKED"
-	// NotRunning and CannotStart are errors of exec. CannotConnect is an error of port forwarding.
-	NotRunning    = "NOT_RUNNING"
-	CannotStart   = "CANNOT_START"
+	// Revoked means that a certificate was rejected because its node was deleted.
+	Revoked = "CERTIFICATE_REVOKED"
+	// NotRunning means that the requested pod or container is not running.
+	NotRunning = "NOT_RUNNING"
+	// CannotStart means that the command of an exec request could not be started.
+	CannotStart = "CANNOT_START"
+	// CannotConnect means that port forwarding could not connect to the pod's port.
 	CannotConnect = "CANNOT_CONNECT"
 	Unsupported   = "UNSUPPORTED"
-	// DisruptionBudget, NoOtherNode and Finished explain why a pod cannot be evicted.
+	// DisruptionBudget means that a disruption budget forbids the pod's eviction.
 	DisruptionBudget = "DISRUPTION_BUDGET"
-	NoOtherNode      = "NO_OTHER_NODE"
-	Finished         = "FINISHED"
+	// NoOtherNode means that a pod cannot be evicted, because no other node can run it.
+	NoOtherNode = "NO_OTHER_NODE"
+	// Finished means that a pod cannot be evicted, because it has already finished.
+	Finished = "FINISHED"
 	// RunsOnce means that a pod cannot be moved, because it has already started and its restartPolicy is Never.
 	RunsOnce = "RUNS_ONCE"
 	// ImageFailed is any error of a node's image store other than ImageNotFound and ImageInUse.

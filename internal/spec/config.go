@@ -35,28 +35,29 @@ type Secret struct {
 	Type string
 	// Immutable prevents changes to the data. It cannot be reset to false.
 	Immutable bool
-	// Unreadable is the error message if the stored Secret could not be decrypted, in which case Data is nil. It is never stored.
+	// Unreadable is an error message if the stored Secret could not be decrypted. Data is then nil. This field is never stored.
 	Unreadable string
 }
 
 // AnnotationUnreadable explains to clients why the data of a ConfigMap or Secret cannot be read. It is never stored.
 const AnnotationUnreadable = "muster.dev/unreadable"
 
-// Unreadable returns an error message if the stored record of m could not be read. In that case, m has no data. It returns "" for
-// a readable ConfigMap.
+// Unreadable returns an error message if the ConfigMap could not be read from the store, and "" otherwise. An unreadable
+// ConfigMap has no data.
 func (m *ConfigMap) Unreadable() string { return m.Annotations[AnnotationUnreadable] }
 
 // ConfigKey names a ConfigMap or Secret.
 type ConfigKey struct {
 	// Kind is KindConfigMap or KindSecret.
-	Kind, Namespace, Name string
+	Kind            string
+	Namespace, Name string
 }
 
 // String formats the key as in "ConfigMap default/web".
 func (k ConfigKey) String() string { return k.Kind + " " + k.Namespace + "/" + k.Name }
 
-// maxConfigBytes limits the data of a ConfigMap or Secret. Kubernetes allows twice as much, but such a record would not fit into
-// a store transaction together with other records.
+// maxConfigBytes limits the data of a ConfigMap or Secret. Kubernetes allows twice as much, but such an object would leave no
+// room for other writes in a store transaction.
 const maxConfigBytes = 512 << 10
 
 // Values merges Data and Binary into a new map. The caller may modify the map, but not the byte slices.
@@ -188,19 +189,21 @@ func sameBytes(a, b map[string][]byte) bool { return maps.EqualFunc(a, b, slices
 // KeyRef names one value of a ConfigMap or Secret in the pod's namespace.
 type KeyRef struct {
 	// Kind is KindConfigMap or KindSecret.
-	Kind, Name, Key string
+	Kind      string
+	Name, Key string
 	// Optional allows the object or the key to be missing.
 	Optional bool
 }
 
 // ResourceRef refers to a container's resource request or limit.
 type ResourceRef struct {
-	// Container defaults to the container that declares the environment variable.
+	// Container is the container's name. It is required in a volume. In an environment variable, it defaults to the container
+	// that declares the variable.
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is the divisor for the request or limit. Its unit is a thousandth of a core or of a byte, and 0 means 1000.
-	// The quotient is rounded up.
+	// DivisorMilli is Kubernetes' divisor multiplied by 1000. Zero means a divisor of 1. The request or limit is divided by the
+	// divisor and rounded up.
 	DivisorMilli int64
 }
 
@@ -209,12 +212,13 @@ type EnvFrom struct {
 	// Prefix is prepended to each key.
 	Prefix string
 	// Kind is KindConfigMap or KindSecret.
-	Kind, Name string
+	Kind string
+	Name string
 	// Optional allows the object to be missing.
 	Optional bool
 }
 
-// The kinds of Files and FileSource. They match the field names of a Kubernetes volume.
+// The values of Files.Kind and FileSource.Kind. They match the field names of a Kubernetes volume.
 const (
 	FilesConfigMap   = "configMap"
 	FilesSecret      = "secret"
@@ -284,7 +288,7 @@ func (s *FileSource) configKind() string {
 	return ""
 }
 
-// Object returns the key of the object that the source reads, given the pod's namespace. It returns false for the downward API.
+// Object identifies the ConfigMap or Secret that s reads in the given namespace. It returns false if s reads the downward API.
 func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 	kind := s.configKind()
 	return ConfigKey{Kind: kind, Namespace: namespace, Name: s.Name}, kind != ""

@@ -33,7 +33,7 @@ type PodDisruptionBudgetStatus struct {
 }
 
 // BudgetState is a stored record that prevents concurrent evictions from exceeding a PodDisruptionBudget. Every eviction rewrites
-// this record. If two evictions run concurrently, their transactions conflict.
+// this record, so only one of two concurrent evictions can commit.
 type BudgetState struct {
 	// UID identifies the budget.
 	UID string

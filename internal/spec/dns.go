@@ -60,9 +60,12 @@ const (
 
 // DNSConfig contains additional entries for a pod's /etc/resolv.conf.
 type DNSConfig struct {
-	// Nameservers lists up to 3 IP addresses. Searches and Options are limited to 32 entries each.
-	Nameservers, Searches []string
-	Options               []DNSOption
+	// Nameservers lists up to 3 IP addresses.
+	Nameservers []string
+	// Searches lists up to 32 search domains.
+	Searches []string
+	// Options lists up to 32 resolver options.
+	Options []DNSOption
 }
 
 // DNSOption is a resolver option such as ndots. Value may be empty.

@@ -86,8 +86,9 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults clears some fields if they have their default value. Older versions of muster did not store these fields. If they
-// were stored now, applying an unchanged manifest after an upgrade would change the object and its template hash.
+// clearDefaults clears the pull policy and the termination message settings if they have their default values. Older versions of
+// muster did not store these fields. Storing the defaults would change the TemplateHash of an unchanged manifest after an
+// upgrade.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""

@@ -22,8 +22,8 @@ type Meta struct {
 	Owner *OwnerRef
 	// Generation starts at 1 and increases with every change to the spec.
 	Generation int64
-	// Revision is the store revision of the object's latest change. If the object consists of several records, the highest
-	// revision is used. This field is never stored.
+	// Revision is the store revision of the object's latest change. If the object is stored under several keys, it is the highest
+	// of their revisions. This field is never stored.
 	Revision int64
 }
 

@@ -31,7 +31,8 @@ type NodeInfo struct {
 	Isolation string
 	// Images is ImagesRun, ImagesIgnore or ImagesRefuse.
 	Images string
-	// NoImages explains why the node can't run images and how to fix that. It is empty if images work or are disabled by a setting.
+	// NoImages explains why the node can't run images and how to fix that. It is empty if the node can run images, or was
+	// configured not to.
 	NoImages string
 	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
@@ -44,12 +45,13 @@ type NodeInfo struct {
 	HostPathAllow []string
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
-	// PodNet is the loopback subnet from which the node's pods get their addresses. It has the form 127.77.NODE.0. It is empty if
-	// pods use the node's address.
+	// PodNet is the loopback /24 subnet from which the node's pods get their addresses, such as 127.77.3.0. It is empty if pods
+	// use the node's address.
 	PodNet string
-	// Network is NetworkHostGW if the node is part of the cluster's flat pod network. Otherwise it is NetworkNone or empty.
+	// Network is NetworkHostGW if the node is part of the cluster-wide pod network. Otherwise it is NetworkNone or empty.
 	Network string
-	// ServiceProxy is ServiceProxyReady, or the reason why virtual addresses do not work on the node. Older agents leave it empty.
+	// ServiceProxy is ServiceProxyReady, or the reason why the cluster IPs of Services do not work on the node. Older agents
+	// leave it empty.
 	ServiceProxy string
 	BootID       string
 	// Instance is an ID that is generated when the agent's data directory is created.
@@ -59,13 +61,13 @@ type NodeInfo struct {
 	Kernel   string
 }
 
-// The values of NodeInfo.Images, which define how a node treats containers that have an image.
+// The values of NodeInfo.Images. They define how a node treats a container that specifies an image instead of a host program.
 const (
 	// ImagesRun means that the node pulls the image and runs the container from it.
 	ImagesRun = "run"
 	// ImagesIgnore means that the node ignores the image and runs the container's command on the host.
 	ImagesIgnore = "ignore"
-	// ImagesRefuse means that the node does not accept pods that have an image.
+	// ImagesRefuse means that the node accepts only pods that run host programs and specify no image.
 	ImagesRefuse = "refuse"
 )
 
@@ -73,7 +75,7 @@ const (
 // nodes, the image names take up to 80 MiB.
 const (
 	MaxNodeImages     = 128
-	MaxNodeImageBytes = 16 << 10
+	MaxNodeImageBytes = 16 << 10 // total length of the names in StoredImages
 	MaxNoSpaceFor     = 16
 )
 
@@ -90,12 +92,12 @@ const MaxStandbyImages = MaxNodeImages / 2
 
 // StandbyImage is an image that a node pulls in advance, to prepare for the failover of another node's pod.
 type StandbyImage struct {
-	// Name is the full reference.
+	// Name is the full image reference, as returned by NormalizeImage.
 	Name string
-	// ImageID is the ID of the image that the pod is running. It is set only for the pull policy Always. With that policy, the
-	// name is not enough, because the tag may move to another image.
+	// ImageID is the ID of the image that the pod uses on its current node. It is set only for the pull policy Always, where the
+	// tag in Name may come to point to another image.
 	ImageID string
-	// PullSecrets are the pod's image pull secrets.
+	// PullSecrets are the image pull secrets of the pod that needs the image.
 	PullSecrets []ConfigKey
 }
 
@@ -130,13 +132,14 @@ type NodeStatus struct {
 // written, so the struct has no field for it.
 type Binding struct {
 	UID, Node string
-	// Class is fixed for the lifetime of the binding.
+	// Class is the pod's failover class. It is fixed for the lifetime of the binding.
 	Class FailoverClass
 	// Cause is CauseScheduled, or the ID of the failover that moved the pod to this node.
 	Cause string
-	// Instance is the node's NodeInfo.Instance at the time of binding. Owner is the UID of the pod's owner. Both are empty in
-	// records written by older versions.
-	Instance, Owner string
+	// Instance identifies the agent's data directory at the time of binding; see NodeInfo.Instance. Older versions left it empty.
+	Instance string
+	// Owner is the UID of the pod's owner, if it has one. Older versions left it empty.
+	Owner string
 }
 
 // CauseScheduled is the Cause of a pod's first binding.
@@ -145,7 +148,7 @@ const CauseScheduled = "scheduled"
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason appears in events. It is drain, delete, replace, move, taint or cannot-start.
+	// Reason appears in events. It is drain, delete, move, taint or cannot-start.
 	Reason string
 }
 
@@ -153,7 +156,7 @@ type Stop struct {
 type ReportedStatus struct {
 	UID   string
 	Epoch int64
-	// Stopped means that no process of this epoch is running or will start. It never reverts to false.
+	// Stopped means that the pod has no running process under this binding, and will never start one. It never reverts to false.
 	Stopped bool
 	Status  PodStatus
 }
@@ -163,8 +166,8 @@ type ReportedStatus struct {
 type LocalPod struct {
 	UID   string
 	Epoch int64
-	// Live means that the pod may keep running in this epoch. This requires that the pod is running, that it is not being
-	// stopped, and that its fence deadline (if any) has not passed.
+	// Live means that the pod is running and may keep running. It is false if the pod is being stopped, or if the pod is fenced
+	// and its lease deadline has passed.
 	Live bool
 	// Final means that the pod has finished. None of its containers is running or will restart.
 	Final bool
@@ -187,14 +190,16 @@ type NodeLease struct {
 	Grantor string
 	// Session is the agent's session number.
 	Session int64
-	// Instance is the agent's instance ID, and Boot is the boot ID of its machine. The fields Directory and Machine together
-	// identify the agent's data directory. See internal/fence.
-	Instance, Boot, Directory, Machine string
+	// Instance is the ID that was generated when the agent's data directory was created.
+	Instance string
+	// Boot is the boot ID of the agent's machine.
+	Boot string
+	// Directory and Machine distinguish the agent's data directory from a copy of it. See fence.Incarnation.
+	Directory, Machine string
 	// TTL is how long the lease stays valid after an acknowledged renewal.
-	//
-	// Certainty is how long a coordinator may rely on the Grantor field after reading this record. It is zero if there is only
-	// one active coordinator.
-	TTL, Certainty time.Duration
+	TTL time.Duration
+	// Certainty is reserved for clusters with several active coordinators. This version writes zero and rejects any other value.
+	Certainty time.Duration
 	// Remaining is how long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining time.Duration
 	// Quarantined means that the coordinator rejects new sessions from the node, so that the node's pods have time to move. The
@@ -233,7 +238,7 @@ type NodeNetwork struct {
 	PodCIDR netip.Prefix
 }
 
-// NetworkNode is a route in the flat pod network. The pods in PodCIDR are reachable through Address.
+// NetworkNode is the route to one node's pods. The pods in PodCIDR are reachable through the node's Address.
 type NetworkNode struct {
 	Node    string
 	Address netip.Addr

@@ -86,8 +86,10 @@ type NodeSelector struct{ Terms []NodeTerm }
 
 // NodeTerm matches a node that meets all of its requirements. An empty term matches no node.
 type NodeTerm struct {
-	// Labels and Fields are Kubernetes' matchExpressions and matchFields. The only supported field is metadata.name.
-	Labels, Fields []NodeRequirement
+	// Labels is Kubernetes' matchExpressions.
+	Labels []NodeRequirement
+	// Fields is Kubernetes' matchFields. The only supported key is metadata.name.
+	Fields []NodeRequirement
 }
 
 // PreferredNodeTerm raises the score of the nodes that match Term. The score increases by Weight, which is between 1 and 100.
@@ -180,8 +182,8 @@ type WeightedPodTerm struct {
 	Term   PodTerm
 }
 
-// Matches reports whether the term selects a pod with the given namespace and labels. The first argument is the namespace in
-// which the term is declared.
+// Matches reports whether the term selects a pod with the given namespace and labels. home is the namespace of the pod whose spec
+// contains the term.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:
@@ -210,12 +212,12 @@ type SpreadConstraint struct {
 	// MinDomains is the expected number of domains. If there are fewer domains, the skew is computed as if the emptiest domain
 	// had no pods. MinDomains must be at least 1, which is the default. It may be set only together with DoNotSchedule.
 	MinDomains *int32
-	// NodeAffinityPolicy defines whether a node counts toward the skew if it does not match the pod's node selector or node
-	// affinity. The default is Honor, which excludes the node.
-	//
-	// NodeTaintsPolicy defines the same for a node whose taints the pod does not tolerate. The default is Ignore, which includes
-	// the node.
-	NodeAffinityPolicy, NodeTaintsPolicy NodePolicy
+	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity. The default is Honor, which
+	// excludes them from the skew calculation.
+	NodeAffinityPolicy NodePolicy
+	// NodeTaintsPolicy applies to nodes whose taints the pod does not tolerate. The default is Ignore, which includes them in the
+	// skew calculation.
+	NodeTaintsPolicy NodePolicy
 	// MatchLabelKeys restricts the count to pods that have the same values for these labels as the pod being placed.
 	MatchLabelKeys []string
 }

@@ -68,7 +68,8 @@ type PodSpec struct {
 
 // PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
 type PodSecurity struct {
-	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If a field is nil, the node's default is used.
+	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If an ID is nil, it comes from the image. Host
+	// programs use the node's default.
 	RunAsUser, RunAsGroup *int64
 	// RunAsNonRoot refuses to start a container as user 0.
 	RunAsNonRoot bool
@@ -88,7 +89,8 @@ type ContainerSecurity struct {
 	RunAsNonRoot *bool
 	// AddCapabilities and DropCapabilities list capability names without the CAP_ prefix. The name ALL means every capability.
 	AddCapabilities, DropCapabilities []string
-	// ReadOnlyRootFilesystem makes all paths read-only except volumes, /tmp and the pod's directory.
+	// ReadOnlyRootFilesystem makes all paths read-only, except for volumes and the pod's directory. If the container runs a host
+	// program, /tmp also stays writable.
 	ReadOnlyRootFilesystem bool
 	// AllowPrivilegeEscalation defaults to true. If it is false, the container runs with no_new_privs. Nodes that forbid
 	// privileged pods always set no_new_privs.
@@ -136,8 +138,10 @@ type Container struct {
 	Security     ContainerSecurity `json:",omitzero"`
 	// StopSignal is a name such as "SIGQUIT". It defaults to the image's stop signal, or to SIGTERM if the image does not specify one.
 	StopSignal string `json:",omitzero"`
-	// An empty path means DefaultTerminationMessagePath. An empty policy means TerminationMessageFile.
-	TerminationMessagePath, TerminationMessagePolicy string `json:",omitzero"`
+	// TerminationMessagePath is empty if the default, DefaultTerminationMessagePath, applies.
+	TerminationMessagePath string `json:",omitzero"`
+	// TerminationMessagePolicy is empty if the default, TerminationMessageFile, applies.
+	TerminationMessagePolicy string `json:",omitzero"`
 }
 
 // Probe returns the container's probe of the given kind, or nil.
@@ -157,7 +161,7 @@ func (c *Container) Probe(k ProbeKind) *Probe {
 type RestartRule struct {
 	// Action is ActionRestart or ActionRestartAll.
 	Action string
-	// In selects the operator. If it is true, the exit code must be in ExitCodes. If it is false, the exit code must not be in that list.
+	// In is true if the rule applies to the codes in ExitCodes, and false if it applies to all other codes.
 	In bool
 	// ExitCodes has at most 255 values.
 	ExitCodes []int32
@@ -183,7 +187,7 @@ type EnvVar struct {
 // Port is a declared port of a container.
 type Port struct {
 	Name string
-	// Number is 1 to 65535.
+	// Number is the port number, from 1 to 65535.
 	Number int32
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
@@ -225,7 +229,7 @@ type EmptyDir struct {
 	SizeLimit int64
 }
 
-// Mount mounts a volume in a container. On nodes without mount namespaces, Path must equal the volume's host path.
+// Mount mounts a volume in a container. On a node without mount namespaces, the volume must be a hostPath volume whose path equals Path.
 type Mount struct {
 	Volume, Path string
 	// SubPath is relative to the volume's root and must not contain "..".
@@ -274,7 +278,7 @@ func (s *PodSpec) AllContainers() []*Container {
 	return all
 }
 
-// eachContainer calls f with every container and its field path. The first argument is the field path of s.
+// eachContainer calls f with every container and its field path. The parameter "at" is the field path of s.
 func (s *PodSpec) eachContainer(at string, f func(path string, c *Container)) {
 	for i := range s.InitContainers {
 		f(fmt.Sprintf("%s.initContainers[%d]", at, i), &s.InitContainers[i])

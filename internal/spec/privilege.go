@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// DefaultCapabilities are the capabilities that a root container has unless it drops them. A non-root container starts with only
-// the capabilities named in AddCapabilities. It can gain the other default capabilities by executing a privileged program.
+// DefaultCapabilities are the capabilities of a container that runs as root, unless it drops them. A non-root container starts
+// with only the capabilities in its AddCapabilities. It can gain the default capabilities by executing a privileged program.
 var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
@@ -26,8 +26,8 @@ const unprivilegedCapability = "NET_BIND_SERVICE"
 // pod runs only on nodes that allow such pods. A pod is privileged if it uses a host namespace, uses user or group 0, or adds a
 // capability other than NET_BIND_SERVICE. hostPath volumes are checked separately, against each node's allow list.
 //
-// If runImages is true, the node runs images in a user namespace. A container with an image may then use ID 0 and
-// DefaultCapabilities without being privileged.
+// runImages means that the node runs containers from their images, in a user namespace. Such a container may use user or group 0
+// and DefaultCapabilities without being privileged.
 func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:

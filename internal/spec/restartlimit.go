@@ -17,12 +17,12 @@ const AnnotationRestartLimit = "muster.dev/restart-guard"
 type RestartLimit struct {
 	// Off disables the limiter.
 	Off bool
-	// Share is the percentage of pods that may restart within Window. The resulting number of pods is rounded down. Share is
-	// between 1 and 99, and defaults to 50.
+	// Share is the percentage of the Deployment's pods that may restart within Window, from 1 to 99. The default is 50. The
+	// resulting number of pods is rounded down.
 	Share int
 	// Window is the period over which restarts are counted. It is between 1 s and 1 h, and defaults to 1 min.
 	Window time.Duration
-	// Min is the smallest replica count to which the limiter applies. It is 3 to 10000 and defaults to 3.
+	// Min is the smallest replica count to which the limiter applies. It is between 3 and 10000, and defaults to 3.
 	Min int32
 	// ReleaseAfter is how long restarts stay deferred. The restarts then proceed one by one. ReleaseAfter is between 1 s and 24
 	// h, and defaults to 10 min.
@@ -79,9 +79,9 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 	return g, nil
 }
 
-// RestartLimit returns the Deployment's settings for the restart limiter, and reports whether the limiter applies. The limiter
-// does not apply if it is turned off, if the Deployment has too few replicas, or if the Deployment is being deleted. If the
-// annotation is invalid, RestartLimit returns the defaults. Validation normally rejects such an annotation.
+// RestartLimit returns the Deployment's settings for the restart limiter, and reports whether the limiter applies. It does not
+// apply if it is turned off, or if the Deployment has too few replicas or is being deleted. An invalid AnnotationRestartLimit
+// yields the default settings.
 func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	g = DefaultRestartLimit()
 	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {
@@ -100,8 +100,8 @@ type RestartPermit struct {
 	Allowed bool
 	// Version increases whenever Allowed changes.
 	Version uint64
-	// Limiting means that too many pods of the Deployment are failing. If it is false, a requested restart is usually allowed
-	// immediately.
+	// Limiting means that the limiter is deferring restarts, because too many pods of the Deployment are failing. If Limiting is
+	// false, the coordinator usually allows a restart as soon as the agent asks.
 	Limiting bool
 	// ReleaseAfter is copied from the Deployment's RestartLimit.
 	ReleaseAfter time.Duration
@@ -116,10 +116,11 @@ type RestartReport struct {
 	Allowed bool
 	// Deferred means that the liveness probe has failed and the restart is waiting for permission.
 	Deferred bool
-	// Restarted means that a liveness failure has restarted the pod. Ago is the time since the latest such restart.
+	// Restarted means that a liveness failure has restarted the pod.
 	Restarted bool
-	Ago       time.Duration
-	// Live means that the liveness probe has succeeded since the restart.
+	// Ago is the time since a liveness failure last restarted the pod.
+	Ago time.Duration
+	// Live means that the liveness probe has succeeded since it last restarted the pod.
 	Live bool
 }
 

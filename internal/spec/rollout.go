@@ -21,16 +21,16 @@ var DefaultSurge, DefaultUnavailable = IntOrPercent{25, true}, IntOrPercent{25, 
 
 // Annotations that muster shares with kubectl.
 const (
-	// AnnotationChangeCause describes a change to a Deployment. It is copied to the resulting revision.
+	// AnnotationChangeCause describes a change to a Deployment. It is copied to the resulting DeploymentRevision.
 	AnnotationChangeCause = "kubernetes.io/change-cause"
 	// AnnotationRestartedAt is set on the template by "rollout restart" to trigger a rollout.
 	AnnotationRestartedAt = "kubectl.kubernetes.io/restartedAt"
 )
 
-// maxRevisions is the highest valid value of revisionHistoryLimit. maxChangeCause is the maximum length of
-// DeploymentRevision.ChangeCause, in bytes.
 const (
-	maxRevisions   = 100
+	// maxRevisions is the highest valid value of revisionHistoryLimit.
+	maxRevisions = 100
+	// maxChangeCause is the maximum length of DeploymentRevision.ChangeCause, in bytes.
 	maxChangeCause = 1024
 )
 
@@ -75,8 +75,8 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of converts v to a non-negative number. If v is a percentage, Of returns that percentage of the given total. The result is
-// rounded up if the last argument is true, and rounded down otherwise.
+// Of converts v to a non-negative number of pods. A percentage is applied to total. It is rounded up if the parameter "up" is
+// true, and down otherwise.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)

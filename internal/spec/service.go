@@ -50,9 +50,9 @@ type ServiceSpec struct {
 	Type string
 	// ExternalName is used if Type is ServiceExternalName. The Service is then a DNS alias for this host name.
 	ExternalName string
-	// Affinity is the session affinity, either None (the default) or ClientIP. AffinitySeconds is the timeout of a ClientIP
-	// affinity. It is between 1 and 86400, and defaults to 10800.
-	Affinity        string
+	// Affinity is the session affinity, either None (the default) or ClientIP.
+	Affinity string
+	// AffinitySeconds is the timeout of a ClientIP affinity. It is between 1 and 86400, and defaults to 10800.
 	AffinitySeconds int32
 	// InternalPolicy and ExternalPolicy are the traffic policies, either Cluster (the default) or Local. ExternalPolicy is empty
 	// if the Service has no node ports.
@@ -84,7 +84,7 @@ type ServicePort struct {
 	Name string
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
-	// Port is 1 to 65535.
+	// Port is the port number, from 1 to 65535.
 	Port int32
 	// Target is the port on the pods. It defaults to Port.
 	Target PortRef
@@ -93,10 +93,10 @@ type ServicePort struct {
 	NodePort int32
 }
 
-// Endpoints lists the addresses that receive the traffic of one Service. Usually the package coordinator/endpoints computes this
-// object. It is stored only if a user created it.
+// Endpoints lists the addresses that receive the traffic of one Service. It is usually computed by the package
+// coordinator/endpoints, and not stored. Only an Endpoints object that a user created is stored.
 type Endpoints struct {
-	// Meta has the name, namespace and labels of the Service. Its revision is the highest revision among the records from which
+	// Meta has the name, namespace and labels of the Service. Meta.Revision is the highest store revision of the data from which
 	// the endpoints were computed.
 	Meta
 	// Endpoints are sorted by address.
@@ -256,7 +256,8 @@ func InheritAllocations(old, s *Service) []FieldError {
 	return nil
 }
 
-// ValidateEndpoints validates a user's Endpoints object. The callback returns the field paths of the i-th endpoint, for error messages.
+// ValidateEndpoints validates an Endpoints object that a user wrote. paths(i) must return the manifest's field paths for the
+// address and the ports of e.Endpoints[i].
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &e.Meta, true)

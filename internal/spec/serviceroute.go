@@ -14,8 +14,8 @@ type ServiceUpdate struct {
 	Full bool
 	// CIDR is the range that contains every cluster IP. It is the zero Prefix if the coordinator does not allocate cluster IPs.
 	CIDR netip.Prefix
-	// Services maps each new or changed Service to its route, and each deleted Service to nil. One update may move an address or
-	// a node port between Services.
+	// Services maps each new or changed Service to its route, and each deleted Service to nil. Within one update, a cluster IP or
+	// node port may move from one Service to another.
 	Services map[ObjectName]*ServiceRoute
 }
 
@@ -25,7 +25,7 @@ type ServiceRoute struct {
 	ClusterIP netip.Addr
 	// ExternalName is the host name that the Service is an alias for, or empty.
 	ExternalName string
-	// Ports are in the Service's order.
+	// Ports has the same order as ServiceSpec.Ports.
 	Ports []RoutePort
 	// Endpoints lists the ready endpoints, sorted by address. Their Pod and PodUID fields are not set. Their Node field may be
 	// empty if a user wrote the endpoints.
@@ -34,16 +34,22 @@ type ServiceRoute struct {
 	Unreachable int32
 	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
 	Affinity time.Duration
-	// InternalLocal restricts cluster IP traffic to endpoints on the same node. ExternalLocal does the same for node port traffic.
-	InternalLocal, ExternalLocal bool
+	// InternalLocal makes a node send traffic for the cluster IP only to its own endpoints.
+	InternalLocal bool
+	// ExternalLocal makes a node send traffic for a node port only to its own endpoints.
+	ExternalLocal bool
 }
 
 // RoutePort is a port of a ServiceRoute.
 type RoutePort struct {
-	// Name is unique in the Service and may be empty. Protocol is TCP or UDP.
-	Name, Protocol string
-	// Port is the port number at the cluster IP. NodePort is the port number at the address of every node, or 0 if there is no node port.
-	Port, NodePort int32
+	// Name is unique in the Service and may be empty.
+	Name string
+	// Protocol is TCP or UDP.
+	Protocol string
+	// Port is the port number at the cluster IP.
+	Port int32
+	// NodePort is the port number at every node's address, or 0 if there is no node port.
+	NodePort int32
 	// DirectPort is the port for clients that connect to pods directly. Proxies must use Endpoint.TargetPort instead, because the
 	// port may differ between pods.
 	DirectPort int32

@@ -2,18 +2,18 @@ package spec
 
 import "time"
 
-// Limits of an agent's termination records.
+// Limits of the history that an agent keeps about terminated containers.
 const (
-	// MaxTerminationRecords is the number of records kept per container.
+	// MaxTerminationRecords is the number of TerminationRecord values that an agent keeps per container.
 	MaxTerminationRecords = 3
-	// MaxRecordedAttempts is the number of probe attempts kept in each record.
+	// MaxRecordedAttempts is the number of probe attempts kept in each TerminationRecord.
 	MaxRecordedAttempts = 8
 )
 
 // TerminationRecord describes how and why a container instance terminated. Agents store it as JSON, so its field names must not change.
 type TerminationRecord struct {
 	Terminated
-	// Attempt is the sequence number of the container instance. The first instance has the number 0.
+	// Attempt is the sequence number of the container instance, starting at 0. It is unrelated to probe attempts.
 	Attempt int32
 	// Probe is the kind of probe whose failure caused the termination. It is 0 if no probe caused it.
 	Probe ProbeKind `json:",omitempty"`
@@ -23,10 +23,10 @@ type TerminationRecord struct {
 	Why string `json:",omitempty"`
 	// Hint suggests a likely cause. It is usually empty.
 	Hint string `json:",omitempty"`
-	// StopTime is when the agent began to stop the instance, and Grace is the grace period. Both are zero if the instance exited
-	// by itself.
-	StopTime time.Time     `json:",omitzero"`
-	Grace    time.Duration `json:",omitempty"`
+	// StopTime is when the agent began to stop the instance. It is zero if the instance exited by itself.
+	StopTime time.Time `json:",omitzero"`
+	// Grace is the grace period that began at StopTime. It is zero if the instance exited by itself.
+	Grace time.Duration `json:",omitempty"`
 	// Attempts lists up to MaxRecordedAttempts attempts of the failed probe, oldest first.
 	Attempts []Attempt `json:",omitempty"`
 	// MemoryBytes is the last measured memory usage, taken at MemoryTime. It is 0 if unknown.

@@ -30,9 +30,8 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	return errs
 }
 
-// kubernetesNames maps the names of Go fields to their names in Kubernetes. A field is not listed if the two names differ only in
-// the case of the first letter. A name in brackets is a map key. An empty name means that the field does not appear in the field
-// path.
+// kubernetesNames maps Go fields to their names in Kubernetes field paths. It omits names that differ only in the case of the
+// first letter. A value in brackets, such as "[cpu]", is a map key. An empty value means that the field adds nothing to the path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
 	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
@@ -74,7 +73,7 @@ var kubernetesNames = map[string]string{
 // after an upgrade would fail.
 var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
-// pathOf returns the Kubernetes path of a field in the struct type t. The first argument is the path of the struct.
+// pathOf returns the Kubernetes path of a field in the struct type t. The parameter "at" is the path of the struct.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, renamed := kubernetesNames[t.Name()+"."+field]
 	switch {

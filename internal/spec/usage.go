@@ -4,7 +4,7 @@ import "time"
 
 // Usage is a measurement of CPU and memory usage. A negative value means unknown.
 type Usage struct {
-	// MicroCPU is the average CPU usage over the measurement window, in millionths of a core.
+	// MicroCPU is the average CPU usage over NodeUsage.Window, in millionths of a core.
 	MicroCPU int64
 	// MemoryBytes is the working set.
 	MemoryBytes int64
@@ -32,10 +32,11 @@ type ContainerUsage struct {
 
 // ProbeLateness summarizes how far a node's probe attempts are behind schedule.
 type ProbeLateness struct {
-	// Started is the total number of attempts. Late is the number of attempts that started late. An attempt is late if its delay
-	// exceeds 500 ms and also exceeds a tenth of the probe's period.
-	Started, Late int64
-	// Max is the longest delay.
+	// Started counts all attempts.
+	Started int64
+	// Late counts the attempts whose start was delayed by more than 500 ms and by more than a tenth of the probe's period.
+	Late int64
+	// Max is the longest delay of an attempt's start.
 	Max time.Duration
 	// Overloaded means that the agent cannot keep up with its probes.
 	Overloaded bool
@@ -47,9 +48,12 @@ type NodeUsage struct {
 	At time.Time
 	// Window is the interval over which CPU usage is averaged. It is 0 in the first measurement, which has no CPU usage.
 	Window time.Duration
-	// Machine is the usage of all processes on the node. Agent is the usage of the agent process. Supervisors is the total usage
-	// of all pod supervisors.
-	Machine, Agent, Supervisors Usage
+	// Machine is the usage of all processes on the node.
+	Machine Usage
+	// Agent is the usage of the agent process.
+	Agent Usage
+	// Supervisors is the total usage of all pod supervisors.
+	Supervisors Usage
 	// Probes summarizes the delays of the probe attempts since the previous measurement.
 	Probes ProbeLateness
 	// Containers lists the running containers.

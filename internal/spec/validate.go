@@ -345,7 +345,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 			c.probesAndHooks(p, k, s.TerminationGrace)
 			continue
 		}
-		// Probes and hooks are forbidden here, so their content is not validated.
+		// An init container that is not a sidecar must not have probes or hooks, so their content is not validated.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
 				c.add(p+"."+kind.String()+"Probe", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
@@ -465,9 +465,8 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 }
 
-// fieldPath validates the downward API path p. It accepts the supported paths, and references to a single label or annotation.
-// The last argument lists paths that are valid elsewhere, but not in this field. Their error is "unsupported" instead of
-// "invalid".
+// fieldPath validates the downward API path p. It must be in the list "supported", or refer to a single label or annotation. The
+// list "others" has paths that are valid only in other fields. They get a NotSupported error instead of an Invalid one.
 func (c *checker) fieldPath(at, p string, supported, others []string) {
 	if slices.Contains(supported, p) {
 		return

@@ -440,7 +440,7 @@ func TestListsAreBounded(t *testing.T) {
 			p.Spec.Containers[0].Ports = append(p.Spec.Containers[0].Ports, spec.Port{Number: int32(i + 1)})
 		}},
 		{"spec.containers[0].volumeMounts", 64, func(i int, p *spec.Pod) {
-			if i%64 == 0 { // share volumes, to stay below the limit on volumes
+			if i%64 == 0 { // reuse each volume for 64 mounts, to stay below the limit on volumes
 				p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: name(i), HostPath: "/" + name(i)})
 			}
 			path := "/" + name(i/64*64) + strings.Repeat("/", i%64)

@@ -38,7 +38,7 @@ type DeploymentStatus struct {
 	ObservedGeneration                          int64
 	Replicas, UpdatedReplicas, Ready, Available int32
 	Conditions                                  []Condition
-	// Revision is the number of the latest revision, or 0 if there is none yet.
+	// Revision is the number of the latest DeploymentRevision, or 0 if there is none yet.
 	Revision int64
 	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time
@@ -55,8 +55,10 @@ type Event struct {
 	Count     int32
 	FirstTime time.Time
 	LastTime  time.Time
-	// Source is the reporting component, "agent" or "coordinator". Node is the node on which the event occurred.
-	Source, Node string
+	// Source is the reporting component, "agent" or "coordinator".
+	Source string
+	// Node is the node on which the event occurred.
+	Node string
 }
 
 // The event types.

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// checkTimeout limits the total time of the checks of one request.
+// checkTimeout is how long Health.Ready waits for all checks to finish.
 const checkTimeout = 2 * time.Second
 
 // Health is the set of a server's readiness checks. It is safe for concurrent use. The zero value has no checks and is ready.

@@ -31,7 +31,7 @@ const (
 	maxConns = 200
 )
 
-// HTTPSConfig configures the listener and its authentication.
+// HTTPSConfig configures the monitoring server's listener and authentication.
 type HTTPSConfig struct {
 	// Listener is a bound TCP listener. Run closes it.
 	Listener net.Listener
@@ -43,7 +43,7 @@ type HTTPSConfig struct {
 	Bearer func(ctx context.Context, token string) error
 }
 
-// HTTPSDeps provides the content of the endpoints.
+// HTTPSDeps provides the data that the monitoring server serves.
 type HTTPSDeps struct {
 	Metrics *Metrics
 	Health  *Health
@@ -61,7 +61,8 @@ type HTTPS struct {
 	server *http.Server
 	// refused limits the rate of log lines about invalid bearer tokens.
 	refused LineLimiter
-	// scraperExpiry is when the certificate of the latest scraper expires, in Unix seconds. It is 0 if that scraper sent no certificate.
+	// scraperExpiry is when the client certificate of the latest /metrics request expires, in Unix seconds. It is 0 if that
+	// request had no certificate.
 	scraperExpiry atomic.Int64
 }
 

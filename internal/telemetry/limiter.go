@@ -20,9 +20,8 @@ type LineLimiter struct {
 	suppressed int
 }
 
-// Write logs a line by calling the given function. If no line was written in the last second, the function is called immediately.
-// Otherwise the call is delayed until that second is over. If a newer line arrives during the delay, the older line is dropped.
-// The function receives the number of dropped lines.
+// Write calls the given function, which logs one line. If another line was logged less than a second ago, the call is delayed
+// until that second is over. Of several delayed lines, only the newest is logged. leftOut is the number of dropped lines.
 func (l *LineLimiter) Write(write func(leftOut int)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -41,8 +41,8 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
 }
 
-// textValues is a handler that converts values of custom types to strings, as the local log does. OpenTelemetry's slog handler
-// cannot do this. It exports custom string and integer types as "unhandled", and ignores the String methods of pointers.
+// textValues is a handler that converts values of custom types to strings, as slog.TextHandler does. Without it, OpenTelemetry
+// would export custom string and integer types as "unhandled", and ignore the String methods of pointers.
 type textValues struct{ slog.Handler }
 
 func (h textValues) Handle(ctx context.Context, r slog.Record) error {
@@ -69,7 +69,7 @@ func formatValues(attrs []slog.Attr) (out []slog.Attr) {
 	return out
 }
 
-// levelFilter applies the level of the local log to exported records.
+// levelFilter exports only the records whose level is enabled in the local logger.
 type levelFilter struct {
 	sdklog.Processor
 	local *slog.Logger

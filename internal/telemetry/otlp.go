@@ -30,7 +30,7 @@ import (
 const (
 	// shutdownTimeout limits the time for exporting queued telemetry during shutdown.
 	shutdownTimeout = 2 * time.Second
-	// warnInterval is the minimum time between two warnings about a failing collector.
+	// warnInterval is how often the warning is repeated while OTLP exports keep failing.
 	warnInterval = 5 * time.Minute
 	// defaultQueue and maxQueue are the default and the maximum of OTEL_BSP_MAX_QUEUE_SIZE, in spans.
 	defaultQueue, maxQueue = 2048, 65536

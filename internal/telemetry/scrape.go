@@ -15,9 +15,9 @@ import (
 // maxScrapes limits the concurrent requests of one handler.
 const maxScrapes = 8
 
-// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. If there are
-// many histograms, this is several times faster than a prometheus.Collector. With a Collector, the labels are validated and
-// escaped again for every bucket.
+// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. For many
+// histograms, it is several times faster than a prometheus.Collector, which validates and escapes the labels again for every
+// bucket.
 type Text func(w io.Writer, openMetrics bool)
 
 // Handler serves only the metrics of t.

@@ -10,14 +10,14 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// The status for systemd is refreshed every statusInterval, or every unhealthyInterval while a check fails.
+// The text in "systemctl status" is refreshed every statusInterval, or every unhealthyInterval while a readiness check fails.
 const (
 	statusInterval    = 30 * time.Second
 	unhealthyInterval = time.Second
 )
 
-// NotifySystemd reports readiness to systemd. It then updates the text in "systemctl status" until ctx is canceled. If
-// notifications fail, only the first error is logged.
+// NotifySystemd reports readiness to systemd. It then shows the results of h's checks in "systemctl status" until ctx is
+// canceled. If notifications fail, only the first error is logged.
 //
 // NotifySystemd returns immediately if NOTIFY_SOCKET is unset. A server that restarts within the same process may call it again.
 func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
@@ -42,7 +42,7 @@ func NotifySystemdWaiting(what string, log *slog.Logger) {
 	}
 }
 
-// reportStatus sends READY=1, and then the results of the checks whenever they change.
+// reportStatus sends READY=1 to systemd, and then the results of h's checks whenever they change.
 func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 	sent := ""
 	for {

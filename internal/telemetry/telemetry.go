@@ -24,8 +24,10 @@ import (
 
 // LogConfig configures a server's log.
 type LogConfig struct {
-	// Format is text or json; Level is debug, info, warn or error.
-	Format, Level string
+	// Format is text or json.
+	Format string
+	// Level is debug, info, warn or error.
+	Level string
 }
 
 // AddFlags declares --log-format and --log-level.
@@ -63,7 +65,7 @@ type Metrics struct {
 	text     Text
 }
 
-// NewMetrics returns the metrics of a server. The service is "coordinator" or "agent", and the instance is the server's name.
+// NewMetrics returns the metrics of a server. The argument service is "coordinator" or "agent", and instance is the server's name.
 //
 // Metrics defined with Meter or Observe are also exported by OTLP if the environment variables enable that. The metrics of the
 // process and the Go runtime are available only through Handler.
@@ -105,7 +107,7 @@ func (m *Metrics) Handler() http.Handler { return scrapeHandler(m.registry, m.te
 
 // Shutdown exports the metrics one last time if OTLP is on. Later measurements are lost.
 func (m *Metrics) Shutdown(ctx context.Context) error {
-	// Shutdown may be called twice.
+	// A second call of Shutdown gets ErrReaderShutdown, which is harmless.
 	if err := m.provider.Shutdown(ctx); err != nil && !errors.Is(err, sdk.ErrReaderShutdown) {
 		return fmt.Errorf("metrics: %w", err)
 	}

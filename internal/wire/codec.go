@@ -13,14 +13,15 @@ import (
 // deterministic contains marshal options that always produce the same bytes for equal messages.
 var deterministic = proto.MarshalOptions{Deterministic: true}
 
-// Record describes how the values of one store family are encoded. A family is the set of all stored records of one type, such as "pods".
+// Record describes how to encode and decode one type of stored value. The store calls each type a family, such as "pods".
 type Record struct {
 	family  string
 	toProto func(v any) proto.Message // returns nil for a value of another type
 	decode  func(data []byte) (any, error)
 }
 
-// NewRecord returns the Record for a store family, such as "pods". T is the Go type of the values, and M is their protobuf message.
+// NewRecord returns the Record for values of type T, which are stored as protobuf messages of type M. family is the store's name
+// for the type, such as "pods".
 func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromProto func(M) (T, error)) Record {
 	return Record{
 		family: family,
@@ -115,8 +116,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	return nil, fmt.Errorf("unknown family %q", family)
 }
 
-// Equal reports whether a and b encode to the same bytes. It supports only muster's internal records. For API objects, such as
-// pods, it always returns false; compare their protobuf messages instead.
+// Equal reports whether a and b encode to the same bytes. It supports only the types that muster stores for itself, such as
+// bindings and statuses. For API objects, such as pods, it always returns false; compare their protobuf messages instead.
 func Equal(a, b any) bool {
 	x, errA := Codec{}.Encode(a)
 	y, errB := Codec{}.Encode(b)

@@ -41,8 +41,8 @@ var (
 	encodeNodePolicy, decodeNodePolicy   = enum[musterv1.NodePolicy](optional, spec.PolicyHonor, spec.PolicyIgnore)
 )
 
-// These constants define how UNSPECIFIED is decoded. In a required enum, it is an error. In an optional enum, it becomes the zero
-// value. Package spec later applies a default or rejects the zero value.
+// These constants tell the function enum how to decode the protobuf value UNSPECIFIED. In a required enum, it is an error. In an
+// optional enum, it becomes the zero value, which package spec later defaults or rejects.
 const optional, required = true, false
 
 type protoEnum interface {

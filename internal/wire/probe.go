@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxResults limits the probe attempts in a batch.
+// MaxResults limits the number of probe attempts in a ResultBatch message. The same limit applies to verdict changes.
 const MaxResults = 20000
 
 // ProbeStateToProto converts the state of a probe.
@@ -43,8 +43,8 @@ type HandleAttempt struct {
 	Attempt spec.Attempt
 }
 
-// HandleState is the state of a probe, together with the number (handle) that identifies the probe within a session. The fields
-// ID, Pod, Handler and Period of the state are not sent, because the receiver can look them up by the handle.
+// HandleState is the state of a probe. Handle is the number that identifies the probe within an agent's session. The state's ID,
+// Pod, Handler and Period are not sent, because the coordinator looks them up by Handle.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState
@@ -117,7 +117,7 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	return pb
 }
 
-// ReceivedResults is a validated batch. Its attempts are decoded on demand to avoid allocations.
+// ReceivedResults is a validated batch of probe results from an agent. Its attempts are decoded on demand to avoid allocations.
 type ReceivedResults struct {
 	Changes []HandleState
 	Dropped uint64
@@ -136,8 +136,8 @@ func unpackOutcome(p *parser, n uint32) unpackedOutcome {
 	return unpackedOutcome{decodeOutcome(p, musterv1.ProbeOutcome(n&15)), decodeResult(p, musterv1.ProbeResult(n>>4))}
 }
 
-// outcomeTable returns a table of precomputed results of unpackOutcome. That function is too slow to call for every attempt. The
-// entries for invalid inputs are zero.
+// outcomeTable returns the precomputed results of unpackOutcome, which is too slow to call for every attempt. The entries for
+// invalid inputs are zero.
 var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	var table [256]unpackedOutcome
 	for n := range table {
@@ -148,8 +148,8 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	return &table
 })
 
-// Attempts iterates over the batch. It yields the probe's handle (see HandleAttempt) and the attempt. The *Attempt is valid only
-// until the next iteration.
+// Attempts yields each attempt in the batch, with the number that identifies its probe within the session. The *Attempt is valid
+// only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb, table := r.pb, outcomeTable()
@@ -167,8 +167,8 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	}
 }
 
-// ResultsFromProto is the inverse of ResultsToProto. It returns an error if the columns differ in length, if there are more than
-// MaxResults entries, or if an outcome is unknown. The result shares memory with pb.
+// ResultsFromProto is the inverse of ResultsToProto. It returns an error if pb's parallel lists differ in length or exceed
+// MaxResults, or if an outcome is unknown. The result shares memory with pb.
 func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	p := &parser{}
 	n := len(pb.GetHandle())

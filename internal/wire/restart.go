@@ -10,10 +10,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxRestartBatch is the maximum number of pods in one message of restart permits or restart reports.
+// MaxRestartBatch is the maximum number of pods in one message to or from the restart limiter.
 const MaxRestartBatch = 5000
 
-// RestartPermitsToProto converts the restart permits of a node's pods.
+// RestartPermitsToProto converts the restart limiter's decisions for a node's pods.
 func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
 	return &agentv1.RestartGuards{Pods: enc.restartPermits(all)}
 }
@@ -40,7 +40,7 @@ func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, e
 	return all, nil
 }
 
-// RestartReportsToProto converts an agent's restart reports.
+// RestartReportsToProto converts an agent's reports to the restart limiter.
 func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range reports {

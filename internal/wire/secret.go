@@ -28,7 +28,8 @@ func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(p
 
 var errNoKey = errors.New("there is no key to decrypt it with")
 
-// Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. Both calls must use the same path.
+// Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. The path identifies the Secret, and must
+// be the same in both calls.
 type Sealer interface {
 	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
 	Open(path, keyID string, sealed []byte) ([]byte, error)
@@ -57,8 +58,8 @@ func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
 	return &musterv1.SealedSecret{Meta: MetaToProto(s.Meta), Type: s.Type, Sealed: sealed, KeyId: id}, nil
 }
 
-// unseal decrypts a stored Secret. A missing or wrong key is not an error, so that the rest of the store can still be loaded. In
-// that case, unseal returns a Secret whose Unreadable field is set.
+// unseal decrypts a stored Secret. If the encryption key is missing or wrong, it sets the Secret's Unreadable field and returns
+// no error. The rest of the store can then still be loaded.
 func (c Codec) unseal(pb *musterv1.SealedSecret) (*spec.Secret, error) {
 	meta, err := MetaFromProto(pb.GetMeta())
 	if err != nil {

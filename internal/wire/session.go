@@ -80,7 +80,7 @@ func ConfigKeyFromProto(pb *agentv1.ConfigKey) spec.ConfigKey {
 	return spec.ConfigKey{Kind: pb.GetKind(), Namespace: pb.GetNamespace(), Name: pb.GetName()}
 }
 
-// ContainerHistoryToProto converts an agent's records of a container.
+// ContainerHistoryToProto converts a container's recent terminations and probe attempts.
 func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerEvidence {
 	pb := enc.containerHistory(h)
 	for i, t := range h.Terminations {

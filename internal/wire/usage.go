@@ -38,15 +38,15 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of a container. Sessions assign handles to probes, not to containers, so a container is
-// identified by the handle of its liveness probe.
+// HandleUsage is the resource usage of a container. An agent's session numbers only probes, not containers. Handle is therefore
+// the number reserved for the container's liveness probe, even if it has no such probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's usage in columns, with one list per field. The second argument is the time since the
-// measurement. The third argument is used instead of u.Containers.
+// UsageBatchToProto encodes a node's usage. age is the time since the measurement. u.Containers is ignored; the argument
+// containers is encoded instead, as one list per field.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{
@@ -61,8 +61,8 @@ func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []Handle
 	return pb
 }
 
-// UsageBatchFromProto is the inverse of UsageBatchToProto. It computes NodeUsage.At by subtracting the age of the batch from the
-// given time. It returns an error if the columns differ in length, or if there are more than MaxUsages containers.
+// UsageBatchFromProto is the inverse of UsageBatchToProto. It sets NodeUsage.At to now minus pb.Age. It returns an error if pb's
+// parallel lists differ in length, or if there are more than MaxUsages containers.
 func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage, []HandleUsage, error) {
 	n := len(pb.GetHandle())
 	switch {

@@ -36,7 +36,7 @@ var kinds = []Record{
 	}, PodDisruptionBudgetFromProto),
 }
 
-// records maps each store family to a generator of random records.
+// records has a generator of random values for each type of stored record.
 var records = map[string]func(*rapid.T) any{
 	"pods":       func(t *rapid.T) any { return spectest.Draw[spec.Pod](t) },
 	"bindings":   func(t *rapid.T) any { return spectest.Draw[spec.Binding](t) },
@@ -242,8 +242,8 @@ func checkEnum[E protoEnum, T any](t *testing.T, toProto func(T) E, fromProto fu
 	}
 }
 
-// attempt generates a random attempt that a batch can encode without loss. Its times have microsecond precision, and its Instance
-// and Output fields are empty.
+// attempt generates a random attempt that ResultsToProto can encode without loss. Its times have microsecond precision, and its
+// Instance and Output fields are empty.
 func attempt(t *rapid.T, base time.Time) spec.Attempt {
 	us := func(name string, most int64) time.Duration {
 		return time.Duration(rapid.Int64Range(0, most).Draw(t, name)) * time.Microsecond

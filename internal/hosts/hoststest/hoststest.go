@@ -13,8 +13,8 @@ import (
 // initArg is the argument that runs a test binary as a host's init process.
 const initArg = "muster-test-host"
 
-// Handle initArg before main, so that test packages need no TestMain for it. Otherwise the init process would run the tests again
-// and create hosts recursively.
+// The test binary also serves as PID 1 of each simulated host. Handle that case before main, so that test packages need no
+// TestMain for it. Otherwise PID 1 would run the tests again and create hosts recursively.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
 		os.Exit(hosts.Init(os.Args[2]))
@@ -70,7 +70,7 @@ func (n *Net) Boot(name string) { n.t.Helper(); n.check(n.Net.Boot(name)) }
 // Kill powers a host off.
 func (n *Net) Kill(name string) { n.t.Helper(); n.check(n.Net.Kill(name)) }
 
-// Cut disconnects a host from the bridge.
+// Cut disconnects a host from all other hosts.
 func (n *Net) Cut(name string) { n.t.Helper(); n.check(n.Net.Cut(name)) }
 
 // CutOneWay drops all packets from one host to another.

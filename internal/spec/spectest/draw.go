@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// choices lists the values of the enum types. It omits unset values, which stored records never contain.
+// choices lists the values to generate for each enum type. It omits values that mean "unset", which stored objects never contain.
 var choices = map[reflect.Type][]any{}
 
 func allow[T any](values ...T) {
@@ -49,7 +49,7 @@ func Draw[T any](t *rapid.T) *T {
 	return v
 }
 
-// Fill is like Draw, but it fills the zero value that p points to.
+// Fill is like Draw, but stores the random value in *p, which must be zero.
 func Fill(t *rapid.T, p any) { fill(t, reflect.ValueOf(p).Elem()) }
 
 func fill(t *rapid.T, v reflect.Value) {

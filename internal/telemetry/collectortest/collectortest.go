@@ -102,7 +102,7 @@ func (c *Collector) Log(message string) map[string]string {
 	return c.logs[message]
 }
 
-// Header returns the last value of the header x-test.
+// Header returns the value of the header x-test in the latest export of traces or metrics.
 func (c *Collector) Header() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
