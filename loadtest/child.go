@@ -118,8 +118,8 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// queryCounts requests the child's current counters. Only two kinds of children support this: the server of the probe targets,
-// and the programs in loadtest/peers.
+// queryCounts asks the child for its current counters. The child must be the server that answers the probes, or a program in
+// loadtest/peers.
 func (p *child) queryCounts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
 		err = p.receive(&counts)
@@ -149,9 +149,9 @@ func (p *child) stop() error {
 // exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
 func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
-// readJob decodes a child process's job from the first line of its input. The returned context is canceled when the input is
-// closed. The returned channel delivers all later lines. It buffers one line, and further lines are dropped while the buffer is
-// full.
+// readJob runs in a child process. It decodes the first line of input, which describes the child's job. The returned context is
+// canceled when the input is closed. The returned channel delivers the later lines. It buffers one line, and drops further lines
+// while it is full.
 func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	if err := readLine(lines, into); err != nil {

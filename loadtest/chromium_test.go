@@ -40,11 +40,11 @@ func browser(t *testing.T) string {
 	return program
 }
 
-// element is a plot or meter on a page, with its position in pixels.
+// element is a plot or an HTML <meter> in a report, with its position in pixels.
 type element struct {
 	ID  string
 	Box box
-	// Canvases has the positions of the element's uPlot canvases.
+	// Canvases has the positions of the <canvas> elements that the plot is drawn on.
 	Canvases []box
 }
 
@@ -58,7 +58,7 @@ func (b box) rectangle() image.Rectangle {
 type renderedPage struct {
 	// console has the console messages. A correct page produces none.
 	console []string
-	// parts lists the plots and meters in document order.
+	// parts lists the plots and <meter> elements in document order.
 	parts []element
 	// width is the width of the content in pixels.
 	width float64
@@ -155,7 +155,7 @@ func open(t *testing.T, page string) *renderedPage {
 
 func tailOf(b *bytes.Buffer) []byte { return b.Bytes()[max(0, b.Len()-4096):] }
 
-// check verifies that the page correctly shows the given plots and the given number of meters.
+// check verifies that the page correctly shows the given plots and the given number of <meter> elements.
 func (o *renderedPage) check(plots []string, meters int) error {
 	var all []error
 	add := func(format string, args ...any) { all = append(all, fmt.Errorf(format, args...)) }

@@ -37,37 +37,39 @@ const (
 	sampleInterval = time.Second
 )
 
-// engineJob configures one run of the engine process.
+// engineJob is the input of RunEngine, the child process that runs the prober.
 type engineJob struct {
 	Kind    string
 	Targets int
-	// Period is 0 in a closed-loop test, which runs probes as fast as possible.
-	Period, Warmup, Duration time.Duration
-	Seed                     uint64
-	// Base is the target address of the first probe. If it is a loopback address, each further probe uses the next address.
+	// Period is the probes' period. Zero means that probes run as fast as possible.
+	Period           time.Duration
+	Warmup, Duration time.Duration
+	Seed             uint64
+	// Base is the IP address that the first probe connects to. If it is a loopback address, each further probe uses the next address.
 	Base                        netip.Addr
 	Port, SlowPort, FailingPort int
-	// Slow and Failing are the numbers of probes that connect to SlowPort and FailingPort. The slow probes come first, then
-	// the failing probes. All remaining probes connect to Port.
+	// Slow is the number of probes that connect to SlowPort, and Failing the number that connect to FailingPort. All other probes
+	// connect to Port.
 	Slow, Failing int
 	// DataDir is the data directory of the container runtime that runs exec probes.
 	DataDir string
 	// Supervisor is the command that starts a pod supervisor. It is used only if this build does not embed the supervisor binary.
 	Supervisor []string
-	// Profile is an optional output file for a CPU profile of the measurement window.
+	// Profile is an optional output file for a CPU profile. The profile excludes the warm-up.
 	Profile string
 }
 
-// engineMessage is one line of the engine's output. Exactly one field is set.
+// engineMessage is one line of RunEngine's output. Exactly one field is set.
 type engineMessage struct {
 	Sample *Sample    `json:",omitempty"`
 	Run    *engineRun `json:",omitempty"`
 }
 
-// Sample contains the engine's measurements for about one second.
+// Sample contains the measurements of the prober for about one second of a load test.
 type Sample struct {
-	// At is the time since the engine started, and Seconds is the length of the sample. Both are in seconds.
-	At      float64 `json:"at_seconds"`
+	// At is the end of the sample, in seconds since probing started.
+	At float64 `json:"at_seconds"`
+	// Seconds is the length of the sample.
 	Seconds float64 `json:"seconds"`
 	WarmUp  bool    `json:"warm_up"`
 	// CPU is the CPU time in seconds.
@@ -82,17 +84,18 @@ type Sample struct {
 	Anon       int64   `json:"anon_bytes"`
 }
 
-// engineRun contains the measurements of one run.
+// engineRun is the final result of RunEngine.
 type engineRun struct {
 	// Seconds is the length of the measurement window, or 0 if the run was interrupted during the warm-up.
 	Seconds                  float64
 	Complete                 bool
 	Attempts, Failed, Missed int64
-	// TotalAttempts counts all attempts, including those outside the measurement window. Connections is the number of connections
-	// that the targets accepted during the whole run. It is negative if it is unknown.
-	TotalAttempts, Connections int64
-	CPU, CommandCPU            time.Duration
-	// PodCPU is the CPU time of supervisors and containers, including CommandCPU. It is negative if unknown.
+	// TotalAttempts counts all attempts, including those outside the measurement window.
+	TotalAttempts int64
+	// Connections counts all connections that the probed servers accepted. It is negative if unknown.
+	Connections     int64
+	CPU, CommandCPU time.Duration
+	// PodCPU is the CPU time of the pods in which exec probes run, including supervisors and probe commands. It is negative if unknown.
 	PodCPU               time.Duration
 	RSS, Anon, AnonEmpty int64
 	Spread               float64
@@ -145,7 +148,7 @@ type engine struct {
 	job     *engineJob
 	pods    *execPods
 	attempt func(context.Context, *probe.Request) probe.Result
-	// begin is the prober's Begin callback. It may be nil.
+	// begin is passed to the prober as prober.Config.Begin. It may be nil.
 	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
 	send  func(engineMessage) error
 }
@@ -175,7 +178,7 @@ func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
 				// Simulate an agent that has restarted and found its pods running. The prober then spreads the attempts evenly
-				// over the period from the start. With new pods, it would need ten periods to do so.
+				// over the period right away. With new pods, that would take ten periods.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -309,14 +312,14 @@ func (e *engine) fill(r *engineRun, t totals) {
 // percentiles are the points at which the report plots a distribution.
 var percentiles = []float64{1, 5, 10, 20, 30, 40, 50, 60, 70, 75, 80, 85, 90, 92.5, 95, 96, 97, 98, 99, 99.5, 99.8, 99.9, 99.95, 99.99, 100}
 
-// sampler sends periodic samples of a running engine.
+// sampler periodically sends a Sample to the parent process.
 type sampler struct {
 	rec   *recorder
 	send  func(engineMessage) error
 	start time.Time
 	since time.Time
 	cpu   time.Duration
-	// rss and anon are the peak sizes of resident and anonymous memory during the measurement window.
+	// rss and anon are the peak sizes of this process's resident and anonymous memory after the warm-up, in bytes.
 	rss, anon int64
 }
 

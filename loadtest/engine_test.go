@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// measure runs an engine with a fake clock. The callback returns the duration of the n-th probe attempt.
+// measure runs the prober with a fake clock. The callback returns the duration of the n-th probe attempt.
 func measure(t *testing.T, j engineJob, attempt func(n int) time.Duration) (r *engineRun, samples []Sample) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -79,8 +79,8 @@ func TestStallCountsAsLagForAllDueAttempts(t *testing.T) {
 		}
 		return time.Millisecond
 	})
-	// Ten attempts are due during the stall, and nine of them are missed. One more attempt may be missed while the prober returns
-	// to its original schedule.
+	// Ten attempts become due while the slow attempt runs, and nine of them are missed. One more may be missed while the prober
+	// returns to its original schedule.
 	if r.Missed < 9 || r.Missed > 10 || r.Attempts < 89 || r.Attempts > 92 {
 		t.Errorf("%d attempts, %d missed; want 90 and 9 or 10", r.Attempts, r.Missed)
 	}

@@ -112,7 +112,7 @@ func (p *execPods) cpuTime(ctx context.Context) time.Duration {
 
 func (p *execPods) close() {
 	p.runtime.Close()
-	if removePods(p.dir, p.argv) == nil { // on failure, the parent retries and reports the error
+	if removePods(p.dir, p.argv) == nil { // on failure, the parent process retries and reports the error
 		os.RemoveAll(p.dir)
 	}
 }

@@ -93,7 +93,8 @@ type metricsClient struct {
 	url    string
 }
 
-// newMetricsClient returns a client for a coordinator's metrics. The map of addresses comes from GetStatus and provides the port.
+// newMetricsClient returns a client for a coordinator's metrics. It takes the host from target and the port from addresses, which
+// is part of the coordinator's GetStatus response.
 func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
@@ -247,7 +248,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 		return nil
 	})
-	if len(left) == 0 { // check again, because a late session may have registered a deleted node again
+	if len(left) == 0 { // an agent that was still connecting may have registered its deleted node again
 		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
 	if len(left) > 0 {

@@ -29,17 +29,18 @@ var LossKinds = []string{LossKill, LossHang, LossCut}
 type FailoverConfig struct {
 	// Agents is the number of nodes, from MinFailoverAgents to MaxFailoverAgents.
 	Agents int
-	// Pods is the number of pods per failover class, from 1 to MaxFailoverPods. It defaults to the number of agents.
+	// Pods is the number of fast pods and also of fenced pods, from 1 to MaxFailoverPods. It defaults to the number of agents.
 	Pods int
-	// Rounds is the number of rounds per kind of fault, from 1 to MaxFailoverRounds.
+	// Rounds is how often each kind of fault is injected, from 1 to MaxFailoverRounds.
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
 	// Seed determines which nodes fail, and when.
 	Seed uint64
-	// Argv is the command line of the cluster process, which must call RunFailoverCluster. WriterArgv is the command line of the
-	// pods, which must call RunWriter.
-	Argv, WriterArgv []string
+	// Argv is the command line of the child process that runs the cluster. That program must call RunFailoverCluster.
+	Argv []string
+	// WriterArgv is the command line of the test's pods. That program must call RunWriter.
+	WriterArgv []string
 	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
 	Discard func(ctx context.Context, dir string) error
 	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
@@ -131,7 +132,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	return result, failed
 }
 
-// collect reads messages from the cluster process until r contains the results of the given number of rounds.
+// collect reads messages from the child process p until r.Losses has the given number of entries, one per round.
 func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
 		var s failoverMessage

@@ -35,8 +35,8 @@ const (
 	moveTimeout = time.Minute
 	// podBatchSize is how many pods of each failover class the test starts at a time.
 	podBatchSize = 5
-	// staleWriteWindow is how long the test waits after a node has recovered. The wait reveals any old pod instance that is still
-	// running there, because that instance writes to its journal.
+	// staleWriteWindow is how long the test waits after a node has recovered. If an old pod instance still runs there, it writes
+	// to its journal file during this time, and so the test detects it.
 	staleWriteWindow = 500 * time.Millisecond
 	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
 	pollInterval = 10 * time.Millisecond
@@ -46,7 +46,8 @@ const (
 type Machines interface {
 	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The Stop method closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
-	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires simulated hosts.
+	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires a network
+	// namespace per node.
 	Kill(ctx context.Context, node string, onFault func()) error
 	Hang(ctx context.Context, node string, onFault func()) error
 	Cut(ctx context.Context, node string, onFault func()) error
@@ -60,7 +61,7 @@ type Machines interface {
 	Stop(ctx context.Context) error
 }
 
-// failoverJob configures the cluster process.
+// failoverJob is the input of RunFailoverCluster.
 type failoverJob struct {
 	Dir                  string
 	Agents, Pods, Rounds int
@@ -69,14 +70,14 @@ type failoverJob struct {
 	Writer               []string
 }
 
-// failoverMessage is one line of the cluster process's output: either progress or the result of a round.
+// failoverMessage is one line of RunFailoverCluster's output: either progress or the result of a round.
 type failoverMessage struct {
 	Activity string `json:",omitempty"`
 	Round    int    `json:",omitempty"`
 	Loss     *Loss  `json:",omitempty"`
 }
 
-// needsHosts reports whether any of the faults requires a simulated host per node.
+// needsHosts reports whether any of the faults requires a network namespace per node.
 func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 
 // RunFailoverCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
@@ -119,7 +120,7 @@ func RunFailoverCluster(
 	if used, unknown := busy(); unknown == nil && used > overloadThreshold {
 		why = fmt.Sprintf("; CPU usage was %.0f%%, so this machine may be too small or too busy for %d agents", 100*used, j.Agents)
 	}
-	tail := log.String() // shortened below, so that the whole error fits in the parent's tailBuffer
+	tail := log.String() // shortened below, because the parent process keeps only the last 4 KiB of stderr
 	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, tail[max(0, len(tail)-2048):])
 }
 
@@ -128,9 +129,11 @@ type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
-	// bound is when the test first saw the pod's current binding. readyAt is when the pod became Ready with that binding.
-	bound, readyAt time.Duration
-	journal        journal
+	// bound is when the test first saw the pod's current binding, on the monotonic clock.
+	bound time.Duration
+	// readyAt is when the test first saw the pod Ready on its current node, on the monotonic clock. It is 0 until then.
+	readyAt time.Duration
+	journal journal
 }
 
 // failover is the state of a running failover test.
@@ -146,9 +149,9 @@ type failover struct {
 	nodes map[string]*musterv1.Node
 	// lost is the name of the node that fails in this round.
 	lost string
-	// detectedAt is when the API first showed the lost node as not Ready. It is 0 until then.
+	// detectedAt is when the API first showed the lost node as not Ready, on the monotonic clock. It is 0 until then.
 	detectedAt time.Duration
-	// doubled counts how often two instances of a fenced pod ran at the same time. It covers only the earlier rounds.
+	// doubled counts how often two instances of a fenced pod ran at the same time, in all completed rounds.
 	doubled int
 }
 
@@ -230,7 +233,7 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods increases the number of pods in each failover class to n. The second argument is the current number.
+// createPods increases the number of fast pods and the number of fenced pods to n each. first is the current number of each.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
@@ -342,8 +345,8 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes are Ready and each failover class has the given number of Ready pods. It also waits until every
-// pod has written to its journal.
+// waitReady waits until all nodes are Ready, and the fast and the fenced class each have the given number of Ready pods. It also
+// waits until every pod has written to its journal file.
 func (f *failover) waitReady(ctx context.Context, pods int) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string

@@ -18,12 +18,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// These are the intervals at which a pod writes to its journal. The slow interval is the default, to save CPU. Pods on the
-// failing node use the fast interval. The test may miss an overlap of two instances if the overlap is shorter than the interval.
+// Each pod shows that it is running by appending to its journal file at one of these intervals. The slow interval is the default,
+// to save CPU. Pods on the failing node use the fast interval. If two instances overlap for less than the interval, the test may
+// not notice.
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
-	// fastSuffix is the suffix of a marker file. A pod writes every fastWriteInterval while the file JOURNAL.often exists.
+	// fastSuffix is appended to the path of a pod's journal to name a marker file. While that file exists, the pod uses
+	// fastWriteInterval.
 	fastSuffix = ".often"
 )
 
@@ -65,7 +67,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	}
 }
 
-// journalEntry is one line of a pod's journal.
+// journalEntry is one line that RunWriter appended to a pod's journal file.
 type journalEntry struct {
 	epoch    int64
 	instance uint64
@@ -81,8 +83,8 @@ type overlapDetector struct {
 	began []journalEntry
 }
 
-// add processes the next journal entry. It marks an instance as overlapping in two cases: if the instance writes after a newer
-// instance has started, or if its epoch is outdated.
+// add processes the next journal entry. It marks the entry's instance as overlapping if a newer instance has already written, or
+// if an earlier entry had a higher epoch.
 func (w *overlapDetector) add(l journalEntry) {
 	if w.seen == nil {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}

@@ -30,19 +30,19 @@ type FailoverResult struct {
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
 	Agents  int     `json:"agents"`
-	// Pods is the number of pods per failover class.
+	// Pods is the number of fast pods, and also the number of fenced pods.
 	Pods int `json:"pods_per_class"`
 	// Rounds is the configured number of rounds per kind of fault.
 	Rounds int     `json:"rounds"`
 	Lease  float64 `json:"lease_seconds"`
 	Seed   uint64  `json:"seed"`
-	// Hosts is true if the coordinator and the agents ran on simulated hosts, and false if they shared the loopback interface.
+	// Hosts is true if the coordinator and each agent had their own network namespace, and false if they shared the loopback interface.
 	Hosts       bool `json:"hosts"`
 	Interrupted bool `json:"interrupted"`
-	// Doubled counts the cases in which two instances of a fenced pod wrote concurrently. It must be 0.
+	// Doubled counts how often two instances of a fenced pod ran at the same time. It must be 0.
 	Doubled int `json:"doubled_writers"`
-	// Overlapped counts the moves during which a pod of the fast class briefly ran twice: its old instance still wrote after the
-	// new instance had started. The fast class allows this.
+	// Overlapped counts the moves of fast pods in which the old instance was still running after the new one had started. The
+	// fast class allows this.
 	Overlapped int              `json:"overlapped_fast"`
 	Figures    []FailoverFigure `json:"figures"`
 	Losses     []Loss           `json:"losses"`
@@ -53,13 +53,14 @@ type FailoverFigure struct {
 	Kind  string `json:"kind"`
 	Class string `json:"class"`
 	Moves int    `json:"moves"`
-	// Detected is the time until the API showed the loss of the node. Bound is the time until it showed the pod on a new node.
-	// Started is the time until the new instance first wrote to its journal. Ready is the time until the API showed the pod as
-	// Ready.
+	// Detected is the time until the API showed the node as not Ready.
 	Detected Quantiles `json:"shown"`
-	Bound    Quantiles `json:"bound"`
-	Started  Quantiles `json:"started"`
-	Ready    Quantiles `json:"ready"`
+	// Bound is the time until the API showed the pod on a new node.
+	Bound Quantiles `json:"bound"`
+	// Started is the time until the pod's program was running on the new node.
+	Started Quantiles `json:"started"`
+	// Ready is the time until the API showed the pod as Ready on the new node.
+	Ready Quantiles `json:"ready"`
 }
 
 // Quantiles summarizes durations in ms. The fields are nil if nothing was measured.
@@ -75,7 +76,7 @@ type Loss struct {
 	Node string `json:"node"`
 	// Detected is the time from the fault until the API showed the node as not Ready, in ms.
 	Detected float64 `json:"shown_ms"`
-	// Doubled counts the cases in which two instances of a fenced pod wrote concurrently. It includes pods that did not move.
+	// Doubled counts how often two instances of a fenced pod ran at the same time. It includes pods that did not move.
 	Doubled int `json:"doubled_writers"`
 	// Busy is the machine's CPU utilization while the pods moved, from 0 to 1.
 	Busy  float64 `json:"busy"`
@@ -90,7 +91,7 @@ type Move struct {
 	Bound   float64 `json:"bound_ms"`
 	Started float64 `json:"started_ms"`
 	Ready   float64 `json:"ready_ms"`
-	// Doubled is true if an old instance wrote after the new one had started, at any time in the round.
+	// Doubled is true if the old instance was still running after the new one had started.
 	Doubled bool `json:"doubled"`
 }
 

@@ -87,7 +87,7 @@ func TestMarkerFileSpeedsUpWriter(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- RunWriter(ctx, filepath.Dir(j.path), "pod", "1") }()
-	// pause returns the time between the next two journal entries.
+	// pause returns the time between the next two lines that RunWriter writes.
 	pause := func() time.Duration {
 		for from := j.last.at; ; time.Sleep(time.Millisecond) {
 			if err := j.read(); err != nil {

@@ -41,25 +41,31 @@ type fleetJob struct {
 	CoordinatorPID int
 	// External is set instead of Config and CoordinatorPID if the test did not start the coordinator.
 	External *clientconfig.Context
-	// Pods is the number of pods per agent. Probes is the number of probes per pod, from 1 to 3.
-	Agents, Pods, Probes     int
+	Agents   int
+	// Pods is the number of pods per agent.
+	Pods int
+	// Probes is the number of probes per pod, from 1 to 3.
+	Probes                   int
 	Period, Warmup, Duration time.Duration
 	// LeaseTTL is the coordinator's lease TTL. It is 0 for an external coordinator.
 	LeaseTTL time.Duration
-	// Guard is the address of the fake guard, or empty for an external coordinator. The guard runs in the parent
-	// process, so that busy agents cannot delay its answers.
+	// Guard is the address of the fake guard that the simulated nodes share. It is empty for an external coordinator. The guard
+	// runs in the parent process, so that busy agents cannot delay its answers.
 	Guard string
 	Runs  int
 	Seed  uint64
-	// Churn and Restart enable two optional phases, which run after the steady-state measurements. See fleet.churn and fleet.restart.
-	Churn, Restart bool
+	// Churn adds a phase that replaces pods and cuts connections. It follows the steady-state measurements.
+	Churn bool
+	// Restart adds a final phase that kills and restarts the coordinator.
+	Restart bool
 }
 
-// fleetUpdate is a message to the process that runs the simulated agents. It is sent during the restart phase. Exactly one field is set.
+// fleetUpdate is a message to the process that runs the simulated agents. It is sent after the test has restarted the
+// coordinator. Exactly one field is set.
 type fleetUpdate struct {
 	// CoordinatorPID is the PID of the new coordinator.
 	CoordinatorPID int `json:",omitempty"`
-	// Recovered means that an API watch has received all probe verdicts again.
+	// Recovered means that the parent's probe watch has received all verdicts from the new coordinator.
 	Recovered bool `json:",omitempty"`
 }
 
@@ -67,25 +73,28 @@ type fleetUpdate struct {
 type fleetMessage struct {
 	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External describes the external coordinator, if the test can use it.
+	// External describes the already running coordinator that the user selected. It is sent only if the test can use that coordinator.
 	External *ExternalCoordinator `json:",omitempty"`
 	// Refused is the reason why the test cannot use the external coordinator.
 	Refused string        `json:",omitempty"`
 	Sample  *IngestSample `json:",omitempty"`
 	Run     *ingestRun    `json:",omitempty"`
-	// Churned is the result of the churn phase.
+	// Churned is the result of the churn phase, which replaces pods and cuts connections.
 	Churned *churnStats `json:",omitempty"`
 	// Kill means that the parent process must kill and restart the coordinator.
 	Kill bool `json:",omitempty"`
-	// Restarted is the result of the restart phase.
+	// Restarted is the result of the phase that restarts the coordinator.
 	Restarted *restartStats `json:",omitempty"`
 }
 
 // IngestSample contains measurements of the coordinator for about one second.
 type IngestSample struct {
-	// Offered is the number of probe results that the agents produced. Seconds is the length of the sample. CPU is the
-	// coordinator's CPU time in seconds, or negative if unknown.
-	Offered, Seconds, CPU float64
+	// Offered is the number of probe results that the agents produced.
+	Offered float64
+	// Seconds is the length of the sample.
+	Seconds float64
+	// CPU is the coordinator's CPU time in seconds, or negative if unknown.
+	CPU float64
 	// RSS is the coordinator's resident memory, or negative if unknown.
 	RSS    int64
 	WarmUp bool
@@ -100,12 +109,12 @@ type IngestSample struct {
 	Run int
 }
 
-// ingestRun contains the measurements of one run. CPU, RSS and Anon are negative if unknown.
+// ingestRun is the raw result of one measurement of the coordinator. Negative CPU and memory values mean unknown.
 type ingestRun struct {
 	Seconds           float64
 	Offered, Ingested int64
 	CPU               time.Duration
-	// CPUSeconds is the wall-clock time over which the CPU field was measured. It is not a CPU time.
+	// CPUSeconds is the elapsed real time between the two readings of the coordinator's CPU time.
 	CPUSeconds float64
 	RSS, Anon  int64
 	// Writes is the number of writes to the store, measured as the increase of the store's revision.
@@ -229,14 +238,14 @@ type fleet struct {
 	agents         []*simulatedAgent
 	// lost contains the agents that loseNodes has disconnected.
 	lost []*simulatedAgent
-	// label is this test's random value for simulatedLabel.
+	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
 	label string
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
 	// metrics is the client for an external coordinator's metrics. It is nil if they are unavailable.
 	metrics *metricsClient
-	// needsCleanup is set only after checkExternal has confirmed that the test's names are unused. This prevents
-	// cleanUp from deleting the objects of another test.
+	// needsCleanup means that the test must delete its objects from an external cluster. It is set only after checkExternal has
+	// confirmed that the objects' names are unused, so the objects of another test are never deleted.
 	needsCleanup bool
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
@@ -307,7 +316,8 @@ func (f *fleet) run(ctx context.Context) error {
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release := func() {}
-	if f.job.Churn { // GC can delay lease renewals and so cause store writes, but the test expects no writes in this phase
+	// The fleet test expects no store writes in the steady state. GC could cause some by delaying lease renewals.
+	if f.job.Churn {
 		release = pauseGC()
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
@@ -505,7 +515,7 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout limits each request that the function uninterrupted sends.
+// requestTimeout limits a write request that can't be canceled. See [uninterrupted].
 const requestTimeout = 30 * time.Second
 
 // assigned returns the total number of pods assigned to the agents.
@@ -516,7 +526,8 @@ func (f *fleet) assigned() (n int) {
 	return n
 }
 
-// sampleFor sends samples for the duration d and returns the coordinator's peak memory usage.
+// sampleFor measures the coordinator for the duration d, and sends a sample to the parent process every second. It returns the
+// coordinator's peak memory usage.
 func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak usage, err error) {
 	peak = unknownUsage
 	end := time.Now().Add(d)

@@ -20,17 +20,18 @@ const (
 type FleetResult struct {
 	*IngestResult
 	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
-	// coordinator. CPUCores is a copy of IngestResult.Busy.
-	Writes   float64  `json:"etcd_writes_per_second"`
+	// coordinator.
+	Writes float64 `json:"etcd_writes_per_second"`
+	// CPUCores is the average number of CPUs that the coordinator used. It equals IngestResult.Busy.
 	CPUCores *float64 `json:"cpu_cores"`
 	// Gossip is always false, because simulated agents don't gossip.
 	Gossip bool `json:"gossip"`
 	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
-	// LastAck is the time from killing the coordinator until the last agent's lease was acknowledged again. LastAck and Restart
-	// are nil if the test ended early or did not start the coordinator itself.
-	LastAck *float64       `json:"last_ack_after_restart_ms"`
-	Churn   *ChurnResult   `json:"churn"`
+	// LastAck is the time from killing the coordinator until all agents had renewed their leases. It is nil if Restart is nil.
+	LastAck *float64     `json:"last_ack_after_restart_ms"`
+	Churn   *ChurnResult `json:"churn"`
+	// Restart is nil if the test ended early or did not start the coordinator itself.
 	Restart *RestartResult `json:"restart"`
 	// Failures describes each requirement that the coordinator did not meet.
 	Failures []string `json:"failures"`
@@ -46,35 +47,35 @@ type ChurnResult struct {
 	CPUCores        *float64        `json:"cpu_cores"`
 	RSS             *int64          `json:"rss_bytes"`
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// The churn phase ends with a Deployment rollout and the loss of some nodes. RolloutTime is the time until all new pods were
-	// ready. MoveTime is the time until all pods of the lost nodes were reassigned. Both times are nil for an external
-	// coordinator.
-	RolloutPods int      `json:"rollout_pods"`
+	// RolloutPods is the number of pods that the test replaced through a Deployment rollout.
+	RolloutPods int `json:"rollout_pods"`
+	// RolloutTime is the time until all new pods of the rollout were ready. It is nil for an external coordinator.
 	RolloutTime *float64 `json:"rollout_ms"`
-	Lost        int      `json:"nodes_lost"`
-	MovedPods   int      `json:"pods_of_lost_nodes"`
-	MoveTime    *float64 `json:"pods_elsewhere_after_ms"`
+	// Lost is the number of nodes whose loss the test simulated.
+	Lost      int `json:"nodes_lost"`
+	MovedPods int `json:"pods_of_lost_nodes"`
+	// MoveTime is the time until all pods of the lost nodes were reassigned. It is nil if Lost is 0.
+	MoveTime *float64 `json:"pods_elsewhere_after_ms"`
 }
 
 // RestartResult describes the recovery after the coordinator is killed and restarted. Times are in ms since the kill.
 type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
-	// CorrectAfter is the time until GetStatus reported all verdicts correctly, or nil if that never happened. LastVerdict is the
-	// time until the probe watch delivered the last verdict.
+	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
-	LastVerdict  float64  `json:"last_verdict_after_ms"`
-	// These fields count the problems during the recovery:
-	//   - LateAcks: agents that got no acknowledgement within the lease TTL.
-	//   - LateVerdicts: verdicts that took more than one probe period to reach the watcher.
-	//   - Missing: verdicts that never reached the watcher.
-	//   - Flips: verdicts that became wrong, or became unknown again.
-	//   - NodeFlips: node updates with a verdict other than Ready.
-	LateAcks     int `json:"late_acks"`
+	// LastVerdict is the time until the probe watch delivered the last verdict.
+	LastVerdict float64 `json:"last_verdict_after_ms"`
+	// LateAcks counts the agents that could not renew their lease within the lease TTL.
+	LateAcks int `json:"late_acks"`
+	// LateVerdicts counts the verdicts that the probe watch delivered more than one probe period after the kill.
 	LateVerdicts int `json:"late_verdicts"`
-	Missing      int `json:"missing_verdicts"`
-	Flips        int `json:"verdict_flips"`
-	NodeFlips    int `json:"node_flips"`
+	// Missing counts the verdicts that the probe watch never delivered.
+	Missing int `json:"missing_verdicts"`
+	// Flips counts the probe verdicts that became wrong, or became unknown again.
+	Flips int `json:"verdict_flips"`
+	// NodeFlips counts the node updates with a verdict other than Ready.
+	NodeFlips int `json:"node_flips"`
 	// NodeCauses counts the same node updates as NodeFlips, grouped by verdict and cause. It is nil if NodeFlips is 0.
 	NodeCauses map[string]int `json:"node_causes"`
 	// Watches is the number of times that the probe watch was opened.

@@ -23,32 +23,38 @@ const (
 	MaxAgentPods    = 1000
 	MaxAllProbes    = 100_000
 	maxProbesPerPod = 3
-	// maxAgentResults is the maximum number of results that one agent may produce per second. The limit is needed because results
-	// wait in a buffer of limited size until the next lease renewal.
+	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
+	// and sends them with the next lease renewal, and the buffer's size is limited.
 	maxAgentResults = 15_000
 )
 
 // IngestConfig configures an IngestTest or a FleetTest.
 type IngestConfig struct {
-	// Agents is the number of agents, from 1 to MaxAgents. Pods is the number of pods per agent, from 1 to MaxAgentPods. Probes
-	// is the number of probes per pod, from 1 to 3. There can be at most MaxAllProbes probes in total, and each agent can send at
-	// most 15,000 results per second.
-	Agents, Pods, Probes int
-	// Period is the probe period, 100 ms to MaxPeriod.
+	// Agents is the number of agents, from 1 to MaxAgents. A FleetTest allows up to MaxFleetAgents.
+	Agents int
+	// Pods is the number of pods per agent, from 1 to MaxAgentPods.
+	Pods int
+	// Probes is the number of probes per pod, from 1 to 3. The total is limited to MaxAllProbes, or to MaxFleetProbes in a
+	// FleetTest. Each agent can send at most 15,000 results per second.
+	Probes int
+	// Period is the probe period, from 100 ms to MaxPeriod.
 	Period time.Duration
-	// Duration is the length of one measurement, from 1 s to MaxDuration. Warmup is the time before the first measurement, from 0
-	// to MaxDuration.
-	Duration, Warmup time.Duration
+	// Duration is the length of one measurement, from 1 s to MaxDuration.
+	Duration time.Duration
+	// Warmup is the time before the first measurement, from 0 to MaxDuration.
+	Warmup time.Duration
 	// Cores is the number of CPUs to pin the coordinator to. The agents use the remaining CPUs. The value 0 disables pinning. A
 	// negative value selects half of the CPUs, rounded down. An external coordinator is never pinned.
 	Cores int
 	// Runs is the number of measurements, from 1 to MaxRuns. All measurements use the same agents.
 	Runs int
 	Seed uint64
-	// LeaseTTL configures the coordinator that the test starts. It is 3 s to 10 min, and defaults to fence.DefaultTTL.
+	// LeaseTTL is the lease TTL of the coordinator that the test starts, from 3 s to 10 min. The default is fence.DefaultTTL.
 	LeaseTTL time.Duration
-	// CoordinatorArgv and FleetArgv are commands that call RunCoordinator and RunAgents.
-	CoordinatorArgv, FleetArgv []string
+	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
+	CoordinatorArgv []string
+	// FleetArgv is the command line of a program that calls RunAgents.
+	FleetArgv []string
 	// External contains the address and admin credentials of a coordinator that is already running. When the test ends, it removes
 	// the objects that it created in that cluster. If External is nil, the test starts its own coordinator.
 	External *clientconfig.Context
@@ -66,26 +72,29 @@ type IngestProgress struct {
 
 // IngestResult is the result of an ingest test. Each measured value is the median of all runs. The JSON form always has the same keys.
 type IngestResult struct {
-	// Test is "ingest".
+	// Test is "ingest", or "fleet" in a FleetResult.
 	Test    string  `json:"test"`
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
-	// ResultsPerSecond is the rate at which the coordinator received results, according to its own counter. Results from real
-	// agents are subtracted. Offered is the rate at which the simulated agents produced results.
+	// ResultsPerSecond is the rate at which the coordinator received probe results, according to its own counter. Results from
+	// real agents are subtracted.
 	ResultsPerSecond float64 `json:"results_per_second"`
-	Offered          float64 `json:"offered_per_second"`
-	// CPU is the coordinator's CPU time per result, in µs. It covers the whole process, including the store and lease renewals.
-	// Busy is the average number of CPUs used.
-	//
-	// For an external coordinator, Anon is always nil. CPU, Busy and RSS are also nil if that coordinator's metrics are unavailable.
-	CPU  *float64 `json:"cpu_us_per_result"`
+	// Offered is the rate at which the simulated agents produced probe results.
+	Offered float64 `json:"offered_per_second"`
+	// CPU is the coordinator's CPU time per probe result, in µs. It covers the whole process, including the store and lease
+	// renewals. It is nil if unknown, for example because an external coordinator's metrics are unavailable.
+	CPU *float64 `json:"cpu_us_per_result"`
+	// Busy is the average number of CPUs that the coordinator used, or nil if unknown.
 	Busy *float64 `json:"busy_cores"`
-	RSS  *int64   `json:"rss_bytes"`
-	Anon *int64   `json:"anon_bytes"`
+	// RSS is the coordinator's peak resident memory, or nil if unknown.
+	RSS *int64 `json:"rss_bytes"`
+	// Anon is the part of RSS that is not backed by files. It is nil for an external coordinator.
+	Anon *int64 `json:"anon_bytes"`
 	// ChangeToWatcher is the latency of a verdict change, from the agent to a watching client. It is nil if any run had no
 	// verdict changes.
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// External is nil if the test started the coordinator. If it is set, Machine describes only the agents' machine.
+	// External describes a coordinator that was running before the test. It is nil if the test started the coordinator. If it is
+	// set, Machine describes only the agents' machine.
 	External *ExternalCoordinator `json:"given_coordinator"`
 	Cores    int                  `json:"cores"`
 	// CoordinatorCPUs lists the CPUs that the coordinator was pinned to.
@@ -105,9 +114,10 @@ type IngestResult struct {
 	// The value is nil if the measurement is unknown.
 	Spread map[string]*Spread `json:"spread"`
 
-	// Series and Curve are plotted in the HTML report. Curve is the distribution of watch latency in the last steady-state run.
+	// Series contains one sample per second, for the HTML report.
 	Series []IngestSample `json:"-"`
-	Curve  []Point        `json:"-"`
+	// Curve is the distribution of watch latency in the last steady-state run, for the HTML report.
+	Curve []Point `json:"-"`
 }
 
 // WatcherLatency summarizes watch latency in ms. Changes is the number of verdict changes in all runs.
@@ -117,7 +127,7 @@ type WatcherLatency struct {
 	Changes int64   `json:"changes"`
 }
 
-// latencyOf returns the median watch latency of the runs, or nil if a run had no changes.
+// latencyOf returns the median watch latency of the runs, or nil if a run had no verdict changes.
 func latencyOf(runs []ingestRun) *WatcherLatency {
 	all := int64(0)
 	for i := range runs {
@@ -349,8 +359,8 @@ func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	return c, nil
 }
 
-// restart kills the coordinator, starts the observers, and starts a new coordinator with the same data and address. The new
-// process is stored in *c, and its PID is sent to the agents.
+// restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and sends
+// the PID to the agents. It returns the API clients that observe the recovery.
 func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers, err error) {
 	target, err := loadContext(client)
 	if err != nil {
@@ -410,8 +420,8 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown returns a pointer to its second argument, or nil if the first argument is negative. A negative value marks an unknown
-// measurement.
+// ifKnown returns a pointer to a value that was computed from a raw measurement. It returns nil if the raw measurement is
+// negative, which means unknown.
 func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil

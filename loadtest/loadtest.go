@@ -32,15 +32,15 @@ const (
 	MaxRuns     = 100
 	MaxPeriod   = time.Hour
 	MaxDuration = 24 * time.Hour
-	// closedLoopTargets is the default number of probes per CPU when the engine probes as fast as possible (a closed loop). With
-	// a period of minPeriod, these probes need 50,000 attempts per second, which is more than the engine can perform.
+	// closedLoopTargets is the default number of probes per CPU when the test probes as fast as possible. At minPeriod, they need
+	// 50,000 attempts per second, which is more than one CPU can perform.
 	closedLoopTargets = 5000
 )
 
 // Kinds lists the probe handlers that a Test supports.
 var Kinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindExec}
 
-// ErrNoData means that a test ended before it had a measurement, or that no probe was due in the measurement window.
+// ErrNoData means that a test ended before it measured anything, or that no probe was due during the measurement.
 var ErrNoData = errors.New("nothing was measured: the test ended early, or no probe was due during the measurement")
 
 // ErrUnsupported means that the test can't run on this machine or as this user.
@@ -50,34 +50,37 @@ var ErrUnsupported = errors.New("not supported")
 type Config struct {
 	// Kind is one of Kinds.
 	Kind string
-	// Targets is the number of probes, 1 to MaxTargets. 0 selects a default for the kind and period.
+	// Targets is the number of probes, from 1 to MaxTargets. The value 0 selects a default that depends on Kind and Period.
 	Targets int
-	// Period is 100 ms to MaxPeriod. 0 selects a closed loop, in which the engine probes as fast as possible.
+	// Period is the probe period, from 100 ms to MaxPeriod. The value 0 selects a closed loop: the prober runs as fast as possible.
 	Period time.Duration
-	// Duration is the length of the measurement, from 100 ms to MaxDuration. Warmup is the time before the measurement, from 0 to
-	// MaxDuration. If Warmup is negative, the warm-up lasts one probe period plus 2 s.
-	Duration, Warmup time.Duration
-	// Cores is the number of CPUs to pin the engine to. The target servers use the remaining CPUs. The value 0 disables pinning.
+	// Duration is the length of the measurement, from 100 ms to MaxDuration.
+	Duration time.Duration
+	// Warmup is the time before the measurement, from 0 to MaxDuration. A negative value selects one probe period plus 2 s.
+	Warmup time.Duration
+	// Cores is the number of CPUs to pin the prober to. The target servers use the remaining CPUs. The value 0 disables pinning.
 	Cores int
 	// Address is the address of an existing server to probe. If it is unset, the test starts its own target servers. If it is a
 	// loopback address, the probes use consecutive IP addresses, beginning with Address.
 	Address netip.AddrPort
-	// Runs is the number of measurements, 1 to MaxRuns.
+	// Runs is the number of measurements, from 1 to MaxRuns.
 	Runs int
-	// Slow is the percentage of targets that delay their response by SlowBy. Failing is the percentage of targets that respond
-	// with an error. Slow and Failing can be used only if Kind is KindHTTP and Address is unset.
-	Slow, Failing int
-	SlowBy        time.Duration
-	// Body is the response size of the test's HTTP and HTTPS targets, 0 to MaxBody bytes.
+	// Slow is the percentage of targets that delay their response by SlowBy. It requires KindHTTP and no Address.
+	Slow int
+	// Failing is the percentage of targets that respond with an error. It requires KindHTTP and no Address.
+	Failing int
+	SlowBy  time.Duration
+	// Body is the response size of the test's HTTP and HTTPS servers, from 0 to MaxBody bytes.
 	Body int
 	Seed uint64
 	// Profile is an optional output file for a CPU profile of the last run.
 	Profile string
-	// These are the command lines of child processes:
-	//   - EngineArgv must call RunEngine.
-	//   - TargetArgv must call RunTargets. The test appends flags to it.
-	//   - Supervisor starts a pod's supervisor; see process.Config.
-	EngineArgv, TargetArgv, Supervisor []string
+	// EngineArgv is the command line of a program that calls RunEngine.
+	EngineArgv []string
+	// TargetArgv is the command line of a program that calls RunTargets. The test appends flags to it.
+	TargetArgv []string
+	// Supervisor is the command line that starts a pod's supervisor. See process.Config.
+	Supervisor []string
 	// TempDir is the parent of the data directory for exec probes. The default is os.TempDir.
 	TempDir string
 }
@@ -151,10 +154,12 @@ var baseAddress = netip.MustParseAddr("127.80.0.1")
 
 // Progress is reported once per second during a Test.
 type Progress struct {
-	// Run is the number of the current run, from 1 to Runs. Warmup is the length of each run's warm-up.
-	Run, Runs int
-	Warmup    time.Duration
-	Sample    Sample
+	// Run is the number of the current measurement, from 1 to Runs.
+	Run  int
+	Runs int
+	// Warmup is the length of the warm-up before each measurement.
+	Warmup time.Duration
+	Sample Sample
 }
 
 // Test measures the agent's prober. It can be run only once.
@@ -249,7 +254,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	return result, failed
 }
 
-// runAndCount performs one run and records how many connections the target accepted during it.
+// runAndCount measures the prober once, and records how many connections the target servers accepted during that time.
 func (t *Test) runAndCount(
 	ctx context.Context, j *engineJob, target *child, sampled func(Sample),
 ) (r *engineRun, samples []Sample, err error) {
@@ -267,7 +272,7 @@ func (t *Test) runAndCount(
 	return r, samples, errors.Join(err, unknown)
 }
 
-// startTargets starts the target process and returns its ports by kind.
+// startTargets starts the process that answers the probes. It also returns the port of each kind of server.
 func (t *Test) startTargets() (*child, map[string]int64, error) {
 	kinds := []string{t.cfg.Kind}
 	if t.cfg.Kind == KindHTTP {
@@ -293,7 +298,7 @@ func connections(target *child) (n int64, err error) {
 	return n, nil
 }
 
-// runOnce performs one run in a new engine process.
+// runOnce measures the prober once, in a new child process.
 func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
 	p, err := startChild(t.cfg.EngineArgv, t.engineCPUs)
 	if err != nil {
@@ -304,7 +309,7 @@ func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) 
 		if stopped := p.stop(); stopped != nil && err == nil {
 			err = fmt.Errorf("the engine: %w", stopped)
 		}
-		if j.DataDir != "" { // an engine that was killed leaves its pods behind
+		if j.DataDir != "" { // a child process that was killed leaves its pods behind
 			err = errors.Join(err, removePods(j.DataDir, j.Supervisor))
 		}
 	}()

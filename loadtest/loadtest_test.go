@@ -28,7 +28,7 @@ import (
 // TestMain runs the tests. The tests also start this binary as a child process, and the first argument then selects the child's role.
 func TestMain(m *testing.M) {
 	part := ""
-	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // Peers starts this binary with the arguments of "muster loadtest"
+	if len(os.Args) > 2 && os.Args[1] == "loadtest" { // Peers runs this binary as if it were "muster loadtest ..."
 		os.Args = slices.Delete(os.Args, 1, 2)
 	}
 	if len(os.Args) > 1 {

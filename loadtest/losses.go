@@ -21,15 +21,20 @@ import (
 // if the coordinator is external, because its cluster contains real nodes and pods.
 
 const (
-	// A tenth of the pods, up to maxDeployed, belong to the Deployment. The test simulates the loss of 1% of the agents. Each
-	// agent has at least 10% spare capacity, so that it can take over pods from the lost agents.
-	deployedDivisor, maxDeployed, lostDivisor, spareDivisor = 10, 5000, 100, 10
+	// deployedDivisor puts a tenth of the test's pods into a Deployment.
+	deployedDivisor = 10
+	// maxDeployed limits the replicas of the test's Deployment.
+	maxDeployed = 5000
+	// lostDivisor makes the test simulate the loss of 1% of the nodes.
+	lostDivisor = 100
+	// spareDivisor gives each agent 10% spare capacity, so that it can take over pods from lost nodes.
+	spareDivisor = 10
 	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's selector.
 	deployment = "rolled"
 	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort is an address that refuses connections. It is the guard address of the nodes that loseNodes disconnects, so
-	// their guards appear dead.
+	// closedPort is an address that refuses connections. The nodes whose loss the test simulates use it as their guard's address,
+	// so their guards appear dead.
 	closedPort = "127.0.0.1:1"
 )
 
@@ -81,7 +86,7 @@ func (f *fleet) podCapacity() int {
 	return max(f.job.Pods+max(1, f.job.Pods/spareDivisor), (all+left-1)/left)
 }
 
-// deploy creates or updates the Deployment. A new version triggers a rollout.
+// deploy creates or updates the test's Deployment. A call with a different version triggers a rollout.
 func (f *fleet) deploy(ctx context.Context, version string) error {
 	n := f.rolloutPods()
 	if n == 0 {
@@ -184,7 +189,7 @@ func (a *simulatedAgent) lose() {
 	a.cut()
 }
 
-// setConn records a new connection. If the agent is lost, it closes the connection and returns errLost.
+// setConn records the agent's new connection. If the test has simulated the loss of the node, setConn closes conn and returns errLost.
 func (a *simulatedAgent) setConn(conn *grpc.ClientConn) (*grpc.ClientConn, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -28,20 +28,23 @@ type observers struct {
 	result  observations
 }
 
-// observations are the measurements of the observers. All times are measured from the moment at which the coordinator was killed.
+// observations describe the coordinator's recovery, as API clients saw it. All times are measured from the moment at which the
+// coordinator was killed.
 type observations struct {
 	// ServingAfter is the time until the new coordinator was serving.
 	ServingAfter time.Duration
-	// Polled comes from GetStatus calls. The next fields come from the probe watch, and most are described in RestartResult.
-	// Wrong is the number of verdicts that are incorrect or missing when the test ends.
-	Polled                              pollResult
-	LastVerdict                         time.Duration
-	LateVerdicts, Flips, Missing, Wrong int
-	Watches                             int
-	// NodeFlips counts the node updates that have a verdict other than Ready. Causes counts the same updates by cause, and has at
-	// most maxCauses keys.
+	// Polled is what repeated GetStatus calls showed.
+	Polled pollResult
+	// LastVerdict and the three counts below it come from the probe watch. They are described in RestartResult.
+	LastVerdict                  time.Duration
+	LateVerdicts, Flips, Missing int
+	// Wrong is the number of probe verdicts that are incorrect or missing when the test ends.
+	Wrong   int
+	Watches int
+	// NodeFlips counts the node updates that have a verdict other than Ready.
 	NodeFlips int
-	Causes    map[string]int
+	// Causes counts the same updates as NodeFlips, grouped by verdict and cause. It has at most maxCauses keys.
+	Causes map[string]int
 }
 
 const maxCauses = 20
@@ -71,7 +74,7 @@ func (o *observers) setServingAfter(after time.Duration) {
 	o.result.ServingAfter = after
 }
 
-// recovered reports whether the watch has delivered the correct verdict of every probe at least once.
+// recovered reports whether the probe watch has delivered the correct verdict of every probe at least once.
 func (o *observers) recovered() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -124,7 +127,7 @@ func (o *observers) watchNodes(ctx context.Context) error {
 	})
 }
 
-// The status is polled at the fast interval until all verdicts are correct, and at the slow interval afterwards.
+// pollStatus uses the fast interval until all probe verdicts are correct, and the slow interval afterwards.
 const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
 
 func (o *observers) pollStatus(ctx context.Context) error {
@@ -150,8 +153,8 @@ func (o *observers) pollStatus(ctx context.Context) error {
 type pollResult struct {
 	// CorrectAfter is the time from killing the coordinator until all probes had the verdict "success". It is 0 if that never happened.
 	CorrectAfter time.Duration
-	// Wrong is the highest number of wrong verdicts in one response. The verdict "failure" always counts as wrong. Once all
-	// verdicts have been correct, unknown and missing verdicts also count as wrong.
+	// Wrong is the highest number of wrong verdicts in one GetStatus response. The verdict "failure" always counts as wrong. Once
+	// all verdicts have been correct, unknown and missing verdicts also count as wrong.
 	Wrong int
 }
 
@@ -175,12 +178,12 @@ type recoveryTracker struct {
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
-	// The results are:
-	//   - last: the longest time that a verdict needed to become correct.
-	//   - late: the number of verdicts that needed more than one period.
-	//   - flips: the number of "failure" verdicts, plus the number of changes from "success" to "unknown".
-	last        time.Duration
-	late, flips int
+	// last is the longest time that a probe verdict needed to become correct.
+	last time.Duration
+	// late counts the verdicts that needed more than one probe period to become correct.
+	late int
+	// flips counts the "failure" verdicts, plus the changes from "success" to "unknown".
+	flips int
 }
 
 func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {

@@ -27,9 +27,9 @@ const (
 type Load struct {
 	// Kind is KindHTTP or KindTCP.
 	Kind string
-	// Targets is 1 to MaxTargets.
+	// Targets is the number of probes, from 1 to MaxTargets.
 	Targets int
-	// Period is 1 s to MaxPeriod. It must be whole seconds, as the kubelet requires.
+	// Period is the probe period, from 1 s to MaxPeriod. It must be whole seconds, as the kubelet requires.
 	Period time.Duration
 }
 
@@ -75,14 +75,14 @@ var DefaultLoads = []Load{
 // PeersConfig configures a comparison of muster's prober with others.
 type PeersConfig struct {
 	Loads []Load
-	// Rounds is the number of times that each prober is measured under each load, from 1 to MaxRuns. Duration is the length of
-	// one measurement, from 1 s to MaxPeriod.
-	Rounds   int
+	// Rounds is the number of times that each prober is measured under each load, from 1 to MaxRuns.
+	Rounds int
+	// Duration is the length of one measurement, from 1 s to MaxPeriod.
 	Duration time.Duration
 	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may also be a name to look up in PATH. If blackbox_exporter
 	// is not found, the comparison runs without it.
 	Muster, Kubelet, Blackbox string
-	// ScrapeArgv is a command that calls RunScraper.
+	// ScrapeArgv is the command line of a program that calls RunScraper.
 	ScrapeArgv []string
 }
 
@@ -111,9 +111,11 @@ type PeersResult struct {
 	Machine  Machine
 	Rounds   int
 	Duration time.Duration
-	// Versions contains the versions of the other probers that were measured. If a prober was not measured, Skipped contains the reason.
-	Versions, Skipped map[string]string
-	Loads             []LoadFigures
+	// Versions contains the version of each measured prober, except for muster.
+	Versions map[string]string
+	// Skipped maps each prober that was not measured to the reason.
+	Skipped map[string]string
+	Loads   []LoadFigures
 }
 
 // LoadFigures contains the measurements for one load.
@@ -126,17 +128,25 @@ type LoadFigures struct {
 // PeerFigures contains the measurements of one prober in one measurement window.
 type PeerFigures struct {
 	Seconds float64
-	// Attempts is the number of connections that the target accepted in the window.
+	// Attempts is the number of connections that the target server accepted during the measurement.
 	Attempts int64
-	// CPU is the prober's user and system time. Others is the time that other programs used on the prober's CPU.
-	CPU, Others time.Duration
-	// RSS and Anon are the peak values in bytes, sampled once per second.
-	RSS, Anon int64
-	// Reported is the number of attempts that the prober counted, and Failed is the number of failed attempts. Connections is the
-	// number of connections that the target counted. Reported and Connections include the warm-up.
-	Reported, Failed, Connections int64
-	// Missed and LagP99 (in ms) are only measured for muster. They are negative for other probers.
+	// CPU is the prober's user and system time.
+	CPU time.Duration
+	// Others is the time that other programs used on the prober's CPU.
+	Others time.Duration
+	// RSS is the peak resident memory in bytes, sampled once per second.
+	RSS int64
+	// Anon is like RSS, but excludes memory that is backed by files.
+	Anon int64
+	// Reported is the number of attempts that the prober counted, including the warm-up.
+	Reported int64
+	// Failed is the number of attempts that the prober counted as failed.
+	Failed int64
+	// Connections is the number of connections that the target server counted, including the warm-up.
+	Connections int64
+	// Missed counts the attempts that did not start within one period. It is negative for probers other than muster.
 	Missed int64
+	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is negative for probers other than muster.
 	LagP99 float64
 }
 
@@ -147,7 +157,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// These methods return the percentage of the prober's CPU that was used by the prober and by other programs.
+// busy and others return how much of one CPU was used by the prober and by other programs, in percent.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
@@ -162,14 +172,14 @@ type PeersProgress struct {
 // Peers compares muster's prober with the kubelet's and with blackbox_exporter. It can be run only once.
 type Peers struct {
 	cfg PeersConfig
-	// cpu is the CPU on which the prober runs. The targets and the scraper run on otherCPUs.
+	// cpu is the CPU on which the measured prober runs. All other child processes run on otherCPUs.
 	cpu        int
 	otherCPUs  []int
 	contenders []contender
 	result     PeersResult
 }
 
-// NewPeers validates cfg and locates the peers' executables.
+// NewPeers validates cfg and locates the executables of the other probers.
 func NewPeers(cfg PeersConfig) (*Peers, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
@@ -205,7 +215,7 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 	return p, nil
 }
 
-// Skipped returns the peers that will not be measured, each with the reason.
+// Skipped returns the probers that will not be measured, each with the reason.
 func (p *Peers) Skipped() map[string]string { return p.result.Skipped }
 
 // EstimatedDuration returns roughly how long Run takes.
@@ -260,7 +270,7 @@ func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProg
 	return f, nil
 }
 
-// startTarget starts a target process and returns its ports by kind.
+// startTarget starts a process that answers probes. It also returns the port of each kind of server.
 func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	target, err := startChild(argv, cpus)
 	if err != nil {
@@ -321,10 +331,11 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 type proberSnapshot struct {
 	at          time.Time
 	connections int64
-	// cpu is the CPU time of the prober process. cpuBusy is the time that all processes together used on the prober's CPU, with a
-	// resolution of 10 ms.
-	cpu, cpuBusy time.Duration
-	memory       procMemory
+	// cpu is the CPU time of the prober process.
+	cpu time.Duration
+	// cpuBusy is the time that all processes together used on the prober's CPU, with a resolution of 10 ms.
+	cpuBusy time.Duration
+	memory  procMemory
 }
 
 func (p *Peers) snapshot(target *child, pid int) (l proberSnapshot, err error) {

@@ -15,18 +15,18 @@ type contender struct {
 	start func(l Load, port, round int) (*runningProber, error)
 }
 
-// runningProber is a contender that has been started.
+// runningProber is a prober that has been started for a measurement.
 type runningProber struct {
-	// The measured process is identified by pid, and is normally the child itself. blackbox_exporter is an exception: the child
-	// is then the scraper that started the exporter.
+	// child is the prober's process. For blackbox_exporter, it is the process that starts the exporter and sends it requests.
 	child *child
-	pid   int
+	// pid identifies the process to measure.
+	pid int
 	// count stores the prober's own counters in f. It returns the number of connections that the target had accepted at about the
 	// same time.
 	count func(prober, target *child, f *PeerFigures) (connections int64, err error)
 }
 
-// peerJob configures the process of a peer.
+// peerJob configures the process that runs the kubelet's prober or blackbox_exporter.
 type peerJob struct {
 	Kind    string
 	Targets int
@@ -36,7 +36,8 @@ type peerJob struct {
 	Port int
 }
 
-// windowMargin is added to both ends of the engine's measurement window. That window then fully covers the window that Peers measures.
+// windowMargin makes muster's prober start its own measurement earlier, and end it later. The prober is then still running when
+// Peers takes its last reading.
 const windowMargin = 500 * time.Millisecond
 
 func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
@@ -54,7 +55,7 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 	return &runningProber{engine, engine.cmd.Process.Pid, queryEngine}, nil
 }
 
-// queryEngine waits for the result of muster's engine, stores it in f, and returns the target's connection count.
+// queryEngine waits for the result of muster's prober, stores it in f, and returns the target's connection count.
 func queryEngine(engine, target *child, f *PeerFigures) (int64, error) {
 	for {
 		var s engineMessage
@@ -100,8 +101,8 @@ func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, er
 	return p, response, nil
 }
 
-// queryPeer adds a peer's attempt counts to f and returns the target's connection count. The two counts should be from the same
-// moment. The target is queried first, because the peer can be slow to respond and does not stop probing.
+// queryPeer adds the attempt counts of the prober p to f, and returns the target's connection count. The counts should be from
+// the same moment. The target is queried first, because the prober can be slow to respond and does not stop probing.
 func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	seen, err := connections(target)
 	if err != nil {

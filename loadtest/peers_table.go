@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// The table shows a warning if other programs use at least busyThreshold percent of the prober's CPU.
+// The comparison table shows a warning if other programs use at least busyThreshold percent of the prober's CPU.
 const busyThreshold = 5
 
-// A note is added to the table if the prober and the target disagree about the number of attempts by more than countTolerance. A
-// note is also added if the achieved rate is more than rateTolerance below the requested rate. Both values are fractions.
+// These fractions decide when the comparison table shows a note:
+//   - countTolerance: how much the attempt counts of a prober and its target may differ.
+//   - rateTolerance: how far a prober may fall below the requested rate.
 const countTolerance, rateTolerance = 0.02, 0.05
 
 // ratios returns one ratio per round: the measurement from the first list divided by the measurement from the second list.

@@ -193,7 +193,7 @@ func self(t *testing.T) string {
 	return program
 }
 
-// testPeers returns a comparison of muster with the fake exporter.
+// testPeers returns a comparison of muster with a fake blackbox_exporter.
 func testPeers(t *testing.T) *Peers {
 	t.Helper()
 	cpus, err := allowedCPUs()
@@ -321,7 +321,7 @@ func TestBlackboxVersion(t *testing.T) {
 	}
 }
 
-// fakeExporter implements the parts of blackbox_exporter that the scraper uses. It really connects to the targets.
+// fakeExporter implements the parts of blackbox_exporter that RunScraper uses. It really connects to the targets.
 func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")

@@ -17,17 +17,19 @@ import (
 )
 
 const (
-	// To measure watch latency, the test switches the verdicts of up to maxChanging probes between success and failure. It
-	// changes one verdict per changeInterval.
-	maxChanging, changeInterval = 100, 100 * time.Millisecond
-	// churnPerMille is the rate of churn, in thousandths. Each second, the test replaces this fraction of the pods and cuts this
-	// fraction of the agents' connections.
+	// maxChanging limits the number of probes whose verdicts the test toggles in order to measure watch latency.
+	maxChanging = 100
+	// changeInterval is how often the test toggles one probe verdict.
+	changeInterval = 100 * time.Millisecond
+	// churnPerMille is the share of the pods that the test replaces each second, in thousandths. The test also cuts the same
+	// share of the agents' connections.
 	churnPerMille = 1
 	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
-	// The cluster is in a steady state when the last write to the store is older than settleQuiet. settleTimeout limits the wait
-	// for that state.
-	settleTimeout, settleQuiet = time.Minute, 3 * time.Second
+	// settleTimeout limits the wait for the cluster to reach a steady state.
+	settleTimeout = time.Minute
+	// settleQuiet is how long the store must have no writes before the cluster counts as steady.
+	settleQuiet = 3 * time.Second
 	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
 )
@@ -35,25 +37,26 @@ const (
 // churnStats contains the raw measurements of the churn phase.
 type churnStats struct {
 	Run ingestRun
-	// The fields are:
-	//   - Offered: the number of pods that the test tried to replace.
-	//   - Replaced: the number of pods that were replaced.
-	//   - Cuts: the number of agent connections that the test closed.
-	//   - Settled: the time from the end of churn until all pods were assigned.
-	Offered, Replaced, Cuts int
-	Settled                 time.Duration
+	// Offered is the number of pods that the test tried to replace.
+	Offered  int
+	Replaced int
+	// Cuts is the number of agent connections that the test closed.
+	Cuts int
+	// Settled is the time from the end of the replacements until all pods were assigned.
+	Settled time.Duration
 	// These fields describe the rollout and the node loss; see ChurnResult. They are 0 for an external coordinator.
 	RolloutPods, Lost, MovedPods int
 	RolloutTime, MoveTime        time.Duration
 }
 
-// restartStats describes how the agents reconnected after the coordinator was killed. LastAck is measured from the kill.
+// restartStats describes how quickly the agents renewed their leases after the coordinator was killed. See RestartResult.
 type restartStats struct {
 	LastAck  time.Duration
 	LateAcks int
 }
 
-// pickChanging selects the probes for toggleVerdicts. It skips agents with only one probe, and agents that loseNodes will disconnect.
+// pickChanging selects the probes whose verdicts the test will toggle, at most one per agent. It skips agents with only one
+// probe, and agents that loseNodes will disconnect.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
@@ -64,9 +67,9 @@ func (f *fleet) pickChanging() {
 	}
 }
 
-// toggleVerdicts switches the selected probes between success and failure, one after another. It runs until ctx is canceled or
-// stopChanges is called. A probe is skipped while its previous change is on the way to the watcher, so that the latency of that
-// change can still be measured.
+// toggleVerdicts switches the probes in f.changing between success and failure, one after another. It returns when ctx is
+// canceled, and changes nothing after stopChanges. It skips a probe whose previous change has not reached the API watch yet, so
+// that the latency of that change can still be measured.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && wake.Sleep(ctx, changeInterval); n++ {
@@ -84,7 +87,7 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	return nil
 }
 
-// stopChanges stops toggling, resets all verdicts to success, and gives them time to reach the coordinator.
+// stopChanges stops toggling probe verdicts, resets them to success, and gives them time to reach the coordinator.
 func (f *fleet) stopChanges(ctx context.Context) error {
 	f.changesStopped.Store(true)
 	if !wake.Sleep(ctx, 2*changeInterval) {
@@ -127,7 +130,7 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 }
 
 // settle waits until the probe watch is synced and nothing is being written to the store. This keeps pod placement out of the
-// measurements. After settleTimeout, it stops waiting and returns nil.
+// measurements. For an external coordinator, it waits only for the watch. After settleTimeout, it stops waiting and returns nil.
 func (f *fleet) settle(ctx context.Context) error {
 	f.progress("waiting for a steady state")
 	last, quiet := int64(0), time.Now()
@@ -202,7 +205,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	for _, id := range f.changing {
 		kept[id.PodUID] = true
 	}
-	var left, replaced atomic.Int64 // "left" counts down through the indexes of the original pods
+	var left, replaced atomic.Int64 // left is the number of original pods that have not been picked yet
 	left.Store(int64(all - f.rolloutPods()))
 	for next := time.Now().Add(time.Second); wake.Sleep(during, time.Until(next)); next = next.Add(time.Second) {
 		var g errgroup.Group
@@ -236,8 +239,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	return nil
 }
 
-// replace deletes the pod with the index "old" and creates a pod with the index "fresh". The map lists the UIDs of pods that must
-// be kept. For such a pod, replace changes nothing and returns false.
+// replace deletes one pod and creates another. It takes the indexes of both pods. If the old pod's UID is in the map, replace
+// changes nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -303,7 +306,7 @@ func (f *fleet) restart(ctx context.Context) error {
 	if err := f.send(fleetMessage{Restarted: &restartStats{last, late}}); err != nil {
 		return err
 	}
-	<-ctx.Done() // keep the nodes connected until the parent has stopped its observers
+	<-ctx.Done() // keep the nodes connected until the parent process has stopped watching them
 	return nil
 }
 

@@ -35,12 +35,12 @@ type totals struct {
 	lag, latency *hdrhistogram.Histogram
 }
 
-// recorder collects statistics about the engine's attempts during a measurement window. It counts:
+// recorder collects statistics about probe attempts during a measurement window. It counts:
 //   - an attempt, if the attempt ends in the window;
 //   - an attempt's lag (start delay), if the attempt was due in the window;
 //   - a missed attempt, if its deadline is in the window. The deadline is one period after the due time.
 type recorder struct {
-	// period is the probe period in ns. It is 0 if the engine probes as fast as possible.
+	// period is the probe period in ns. It is 0 if the test probes as fast as possible.
 	period  int64
 	created time.Time
 
@@ -49,10 +49,10 @@ type recorder struct {
 	// These fields are the start and end times of the measurement window. Each field is 0 until that time is reached.
 	from, to int64
 	window   totals
-	// finished is true after the call to recorder.result. Later attempts don't change the window's totals.
+	// finished is true after the call to recorder.result. Later attempts don't change the statistics.
 	finished bool
-	// recent contains the totals since the last sample. Reading its histograms every second adds to the measured CPU time. To
-	// reduce that cost, they have two significant digits instead of three, which makes them ten times smaller.
+	// recent contains the statistics since the last call to recorder.sample. Its histograms are read every second, which adds to
+	// the measured CPU time. To make that cheaper, they have only two significant digits.
 	recent totals
 	// all is the total number of attempts, including attempts outside the measurement window.
 	all int64
@@ -145,8 +145,7 @@ func (r *recorder) end(at time.Time) {
 	r.to = r.nanos(at)
 }
 
-// result finalizes and returns the totals of the measurement window. The argument is used as the first due time of any probe that
-// never ran.
+// result finalizes and returns the totals of the measurement window. A probe that never ran counts as due since the given time.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -207,7 +206,7 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
-// correctOmission returns a copy of h that is corrected for "coordinated omission". When the engine probes as fast as possible, a
+// correctOmission returns a copy of h that is corrected for "coordinated omission". When the test probes as fast as possible, a
 // slow attempt blocks later attempts, so h contains too few high latencies. The correction adds the blocked attempts. It assumes
 // that one attempt should have started per interval (in µs).
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {

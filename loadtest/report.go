@@ -31,7 +31,7 @@ func ReportFleet(w io.Writer, r *FleetResult) error {
 	return writePage(w, "ingest.html", map[string]any{"Result": r, "Table": r.Table(), "Series": r.Series, "Curve": r.Curve})
 }
 
-// writePage renders the named template with uPlot inlined.
+// writePage renders the named HTML template. It includes the plotting library uPlot in the page.
 func writePage(w io.Writer, name string, data map[string]any) error {
 	page, err := template.ParseFS(assets, "assets/"+name, "assets/parts.html")
 	if err != nil {

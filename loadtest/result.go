@@ -19,44 +19,47 @@ type Result struct {
 
 	// ProbesPerSecond is the rate of attempts that finished in the measurement window.
 	ProbesPerSecond float64 `json:"probes_per_second"`
-	// These are CPU times per attempt, in µs:
-	//   - CPU: the engine's user and system time.
-	//   - CPUPods: the time of the supervisors and containers. It is set only for exec probes.
-	//   - CPUCommands: the part of CPUPods that the probe commands used. It is set only for exec probes.
-	CPU         float64  `json:"cpu_us_per_probe"`
-	CPUPods     *float64 `json:"pods_cpu_us_per_probe"`
+	// CPU is the prober's user and system time per attempt, in µs.
+	CPU float64 `json:"cpu_us_per_probe"`
+	// CPUPods is the CPU time of the supervisors and containers per attempt, in µs. It is set only for exec probes.
+	CPUPods *float64 `json:"pods_cpu_us_per_probe"`
+	// CPUCommands is the part of CPUPods that the probe commands used. It is set only for exec probes.
 	CPUCommands *float64 `json:"commands_cpu_us_per_probe"`
-	// RSS and Anon are the engine's peak memory in the window, sampled once per second. AnonEmpty is measured before any probe is added.
-	RSS       int64 `json:"rss_bytes"`
-	Anon      int64 `json:"anon_bytes"`
+	// RSS is the prober's peak resident memory, sampled once per second.
+	RSS int64 `json:"rss_bytes"`
+	// Anon is like RSS, but excludes memory that is backed by files.
+	Anon int64 `json:"anon_bytes"`
+	// AnonEmpty is the prober's anonymous memory before any probe is added.
 	AnonEmpty int64 `json:"anon_empty_bytes"`
 	// Lag is the delay between an attempt's due time and its start. Attempts that never started are included. A probe is due once
 	// per period, counted from its first attempt. The values are nil if ClosedLoop is true.
 	Lag latencies `json:"lag_ms"`
-	// Latency is how long attempts took. If ClosedLoop is true, a slow attempt blocks later attempts. Latency then includes
-	// estimates for the blocked attempts, to correct for "coordinated omission".
+	// Latency is how long attempts took. If ClosedLoop is true, it is corrected for "coordinated omission": it includes estimates
+	// for the attempts that a slow attempt prevented from starting.
 	Latency latencies `json:"latency_ms"`
 	// Missed counts the attempts that did not start within one period after they were due. It is nil if ClosedLoop is true.
 	Missed *int64 `json:"missed"`
 	// Failed counts unsuccessful attempts, including those on deliberately failing targets.
 	Failed int64 `json:"failed"`
 	// ConnectionsPerAttempt is the number of connections that the targets accepted, divided by the number of attempts that the
-	// engine reported. It is only approximately 1, because the engine does not report attempts that are canceled at shutdown. It
-	// is set only if the test started the targets.
+	// prober reported. It is only approximately 1, because attempts that are canceled at shutdown are not reported. It is set
+	// only if the test started the targets.
 	ConnectionsPerAttempt *float64 `json:"connections_per_attempt"`
 	// SlotMaxOverMean shows how evenly the probes are spread over the time slots of a period. It is the number of probes in the
 	// fullest slot, divided by the mean number per slot. It is nil if ClosedLoop is true.
 	SlotMaxOverMean *float64 `json:"slot_max_over_mean"`
 	Targets         int      `json:"targets"`
-	// Period is the configured probe period, or 0 if ClosedLoop is true. EnginePeriod is the period that the engine really used.
-	Period       float64 `json:"period_seconds"`
+	// Period is the configured probe period, or 0 if ClosedLoop is true.
+	Period float64 `json:"period_seconds"`
+	// EnginePeriod is the period that the prober really used. It differs from Period only if ClosedLoop is true.
 	EnginePeriod float64 `json:"engine_period_seconds"`
 	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`
 	WarmUp   float64 `json:"warmup_seconds"`
-	// ClosedLoop means that the engine probed as fast as possible. Saturated means that the engine could not keep up with the
-	// schedule. If ClosedLoop is true and Saturated is false, the test needs more targets to find the engine's limit.
-	ClosedLoop  bool   `json:"closed_loop"`
+	// ClosedLoop means that the test probed as fast as possible.
+	ClosedLoop bool `json:"closed_loop"`
+	// Saturated means that the prober could not keep up with the schedule. If it is false although ClosedLoop is true, the test
+	// needs more targets to find the prober's limit.
 	Saturated   bool   `json:"saturated"`
 	InFlight    int    `json:"in_flight_limit"`
 	Cores       int    `json:"cores"`
@@ -66,9 +69,9 @@ type Result struct {
 	Body        int    `json:"body_bytes"`
 	Seed        uint64 `json:"seed"`
 	Interrupted bool   `json:"interrupted"`
-	// Runs contains the measurements of each run. Spread contains the minimum and maximum of the main measurements, with their
-	// JSON names as keys.
-	Runs   []RunFigures      `json:"runs"`
+	// Runs contains the measurements of each run.
+	Runs []RunFigures `json:"runs"`
+	// Spread contains the minimum and maximum of the main measurements. The keys are their JSON names.
 	Spread map[string]Spread `json:"spread"`
 
 	// Series and Curves contain the samples and distributions of each run. They are plotted in the HTML report.

@@ -6,15 +6,15 @@ import (
 	"github.com/musterhq/muster/agent/prober"
 )
 
-// schedule is the ideal schedule of one probe: once per period, counted from its first attempt. It is independent of the engine,
-// so a late attempt does not shift later due times. Extra attempts between due times, such as retries, are ignored. The zero
-// value means that the probe has had no attempt.
+// schedule is the ideal schedule of one probe: once per period, counted from its first attempt. A late attempt does not shift
+// later due times. Extra attempts between due times, such as retries, are ignored. The zero value means that the probe has had no
+// attempt.
 type schedule struct {
 	// due is the due time of the next attempt, in Unix nanoseconds.
 	due int64
 }
 
-// dueResolution is the step of the engine's schedule, in ns. Every due time is a multiple of this step.
+// dueResolution is the shortest time slot of the prober, in ns. A probe's first due time is rounded to a multiple of it.
 const dueResolution = int64(prober.FineSlot)
 
 // dueAttempt contains the time at which an attempt was due, and how late it started. An attempt counts as missed if it did not
@@ -24,14 +24,14 @@ type dueAttempt struct {
 	missed   bool
 }
 
-// began records that an attempt has started. The lag is the start delay that the engine reported. The callback receives any
+// began records that an attempt has started. The lag is the start delay that the prober reported. The callback receives any
 // attempts that were missed, followed by this attempt.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
-	if s.due == 0 || early > 0 { // the engine runs attempts in time slots, so an attempt can be up to one slot early
+	if s.due == 0 || early > 0 { // the prober runs attempts in time slots, so an attempt can be up to one slot early
 		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round to hide small clock differences
 	}
 	for ; at-s.due >= period; s.due += period {

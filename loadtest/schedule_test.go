@@ -18,7 +18,7 @@ func TestLateAttemptsDoNotShiftSchedule(t *testing.T) {
 		lags     []float64
 		missed   int
 		end      float64
-		firstLag float64 // the lag that the engine reports for the first attempt
+		firstLag float64 // the lag that the prober reports for the first attempt
 	}{
 		{"punctual", []float64{0, 1, 2}, []float64{0, 0, 0}, 0, 3, 0},
 		{"constant lag", []float64{0, 1.2, 2.2}, []float64{0, .2, .2}, 0, 3, 0},

@@ -25,9 +25,9 @@ import (
 )
 
 const (
-	// maxScrapes limits concurrent requests to the exporter. It equals muster's limit on concurrent attempts.
+	// maxScrapes limits concurrent requests to blackbox_exporter. It equals muster's limit on concurrent attempts.
 	maxScrapes = 256
-	// scrapeTimeout limits one request. It must exceed the exporter's probe timeout.
+	// scrapeTimeout limits one request to blackbox_exporter. It must exceed the exporter's probe timeout.
 	scrapeTimeout = 3 * time.Second
 	// scrapeTick is how often the scraper starts the requests that are due.
 	scrapeTick = time.Millisecond
@@ -35,7 +35,7 @@ const (
 	exporterStartTimeout = 10 * time.Second
 )
 
-// exporterConfig defines one module per probe kind, with the same timeout as the other probers.
+// exporterConfig configures blackbox_exporter with one module per probe kind. The timeout is the same as for the other probers.
 const exporterConfig = `modules:
   http:
     prober: http
@@ -49,7 +49,7 @@ const exporterConfig = `modules:
       preferred_ip_protocol: ip4
 `
 
-// scrapeJob configures the scraper process.
+// scrapeJob configures the process that sends requests to blackbox_exporter.
 type scrapeJob struct {
 	peerJob
 	// Exporter is the path of blackbox_exporter, and CPU is the CPU to pin it to.
@@ -154,8 +154,8 @@ func (e *exporter) stop() {
 	<-e.ended
 }
 
-// freeAddress returns an unused loopback address and port for the exporter. It avoids 127.0.0.1, because another process could
-// take the port there before the exporter starts. Instead, it derives an IP address from the PID.
+// freeAddress returns an unused loopback address and port for blackbox_exporter. It avoids 127.0.0.1, because another process
+// could take the port there before the exporter starts. Instead, it derives an IP address from the PID.
 func freeAddress() (string, error) {
 	pid := os.Getpid()
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.98.%d.%d:0", pid>>8&0xff, pid&0xff))

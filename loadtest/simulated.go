@@ -41,7 +41,7 @@ type simulatedAgent struct {
 	conn *grpc.ClientConn
 	// capacity is the pod limit that the node reports. It is 0 while the node must not accept pods; see the admit method.
 	capacity int32
-	// If lost is true, the agent does not reconnect.
+	// lost means that the test has simulated the loss of this node. The agent then does not reconnect.
 	lost bool
 	// changed contains the probe states that were passed to setState. All other probes have the verdict "success".
 	changed map[spec.ProbeID]spec.ProbeState
@@ -65,9 +65,10 @@ func (a *simulatedAgent) close() {
 	}
 }
 
-// admit lets the node accept pods. It raises the pod capacity and opens a new session to report it. The old session must close
-// gracefully. Otherwise, real agents would act as witnesses and fail to reach the simulated node, which would become Lost within
-// a second.
+// admit lets the node accept pods. It raises the pod capacity, and reconnects to report the new value.
+//
+// The old session must close gracefully. After an abrupt close, the coordinator would ask real agents to check this node. They
+// can't reach a simulated node, so it would become Lost within a second.
 func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
 	a.capacity = a.maxPods
@@ -108,9 +109,9 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// newSimulatedAgent returns an agent for a node that has joined the cluster. Some arguments need an explanation:
-//   - run: the value of the node's simulatedLabel.
-//   - admitted: if false, the agent accepts no pods until its admit method is called.
+// newSimulatedAgent returns an agent for a node that has joined the cluster. Its arguments include:
+//   - run: the label value that marks the node as part of this test (see simulatedLabel).
+//   - admitted: whether the agent accepts pods from the start, without a call to its admit method.
 //   - guard: the address of the node's guard. It may be empty.
 func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
 	holder := &identity.Holder{}
@@ -196,9 +197,9 @@ type simulatedLease struct {
 	// sessions is the latest session number. It is initialized from the current time, so that it is higher than the numbers that
 	// earlier tests used for this node.
 	sessions int64
-	// mark is the last session number from before the coordinator was killed. Only later sessions can set the field "first",
-	// which is the time of their first acknowledgement.
-	mark  int64
+	// mark is the number of the last session before the coordinator was killed.
+	mark int64
+	// first is the time of the first lease acknowledgement from the restarted coordinator.
 	first time.Time
 }
 
@@ -235,14 +236,15 @@ func (l *simulatedLease) firstAck() time.Time {
 	return l.first
 }
 
-// simulatedPods replaces the agent's runner. It reports pods as running as soon as they are assigned.
+// simulatedPods is a fake for the part of the agent that runs pods. It reports pods as running as soon as they are assigned.
 type simulatedPods struct {
 	mu       sync.Mutex
 	statuses map[string]spec.ReportedStatus
-	// ids lists the probes of all pods. version increases with each call of Assign.
-	ids     []spec.ProbeID
+	// ids lists the probes of all pods.
+	ids []spec.ProbeID
+	// version increases with each call of Assign.
 	version int
-	// All initial verdicts have this timestamp.
+	// since is the timestamp of each probe's initial verdict.
 	since    time.Time
 	setState func(spec.ProbeState)
 	// unsent contains the statuses that Next has not returned yet.
@@ -354,7 +356,7 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 	}
 }
 
-// changed reports whether the probes may have changed since the given version.
+// changed reports whether the list of probes may have changed. The argument is a version that the probes method returned earlier.
 func (p *simulatedPods) changed(version int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

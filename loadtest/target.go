@@ -29,7 +29,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// Kinds of targets and probes. KindSlow and KindFailing are HTTP targets.
+// Kinds of probes, and of the servers that answer them. KindSlow and KindFailing are HTTP servers that respond late or with an error.
 const (
 	KindHTTP    = "http"
 	KindHTTPS   = "https"
@@ -37,7 +37,7 @@ const (
 	KindGRPC    = "grpc"
 	KindSlow    = "slow"
 	KindFailing = "failing"
-	// KindExec has no target: its probes run commands in pods.
+	// KindExec needs no server: its probes run commands in pods.
 	KindExec = "exec"
 )
 
@@ -48,11 +48,11 @@ var TargetKinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindSlow, Kin
 type Target struct {
 	// Kind is one of TargetKinds.
 	Kind string
-	// Port is 0 to 65535. 0 selects a free port.
+	// Port is the port to listen on, from 0 to 65535. The value 0 selects a free port.
 	Port int
-	// Delay is the response time of a slow target, 0 to MaxDelay.
+	// Delay is the response time if Kind is KindSlow, from 0 to MaxDelay.
 	Delay time.Duration
-	// Body is the size of HTTP and HTTPS response bodies, 0 to MaxBody bytes.
+	// Body is the size of HTTP and HTTPS response bodies, from 0 to MaxBody bytes.
 	Body int
 }
 

@@ -17,7 +17,7 @@ const (
 	MaxBody = 10240
 	// maxRequest limits the size of a request header in bytes. The server closes the connection if a header is longer.
 	maxRequest = 16 << 10
-	// maxIdle is the longest time between checks for cancellation.
+	// maxIdle is the longest time that rawServer waits for connections before it checks for cancellation.
 	maxIdle = 100 * time.Millisecond
 )
 

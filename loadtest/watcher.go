@@ -30,9 +30,9 @@ type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// This map contains the verdict changes that the watch has not delivered yet. When a change is delivered, its latency is
-	// added to the histogram below.
+	// sent contains the verdict changes that the watch has not delivered yet.
 	sent map[probeKey]sentChange
+	// took contains the latencies of the delivered verdict changes.
 	took *hdrhistogram.Histogram
 	// recent contains the latencies that were recorded since the last sample.
 	recent *hdrhistogram.Histogram
@@ -102,7 +102,7 @@ func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 	)
 }
 
-// watchAllProbes opens a watch of every probe of the test.
+// watchAllProbes starts to watch all probes in the test's namespace.
 func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
 	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{
 		Filter: &musterv1.ProbeFilter{Namespace: testNamespace},
@@ -146,8 +146,8 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times summarizes the latencies since the last reset, in ms. A change that has not been delivered yet also counts, if it is
-// older than the median latency. Its age is then used as its latency.
+// times summarizes the watch latencies since the last reset, in ms. It includes undelivered verdict changes that have already
+// waited longer than the median. Their latency is the time that they have waited.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

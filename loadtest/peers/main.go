@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/loadtest"
 )
 
-// scrape is the argument that runs this program as the scraper for blackbox_exporter.
+// scrape is the subcommand that starts blackbox_exporter and sends it probe requests.
 const scrape = "scrape"
 
 // Settings for --quick.
@@ -85,7 +85,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		cfg.Loads = append(cfg.Loads, l)
 	}
-	if write != "" { // check the document before the long measurement
+	if write != "" { // fail before the long measurement if the file has no place for the table
 		if _, err := withTable(write, ""); err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return err
 }
 
-// withTable reads a document and returns it with the table inserted.
+// withTable reads a Markdown file and returns its content, with the table between the marker lines replaced.
 func withTable(path, table string) ([]byte, error) {
 	document, err := os.ReadFile(path)
 	if err != nil {

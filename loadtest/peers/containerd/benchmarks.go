@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// repeats is the number of pods or containers in one sample.
+	// repeats is the number of pods or containers that one measurement averages over.
 	repeats = 20
-	// largePods is the number of pods with many containers in one sample. With muster, a single pod takes only 0.2 s, which is
-	// too short to measure well.
+	// largePods is how many times a benchmark runs a pod with many containers. With muster, one such pod takes only 0.2 s, which
+	// is too short to measure well.
 	largePods = 4
 	// settle is how long a benchmark waits for a runtime to finish background work, such as garbage collection.
 	settle = 500 * time.Millisecond
-	// jobTimeout stops a job that hangs.
+	// jobTimeout stops a benchmark that hangs.
 	jobTimeout = 10 * time.Minute
 
 	// Every container has these settings.
@@ -32,8 +32,8 @@ const (
 	terminationLog = "/dev/termination-log"
 )
 
-// A driver provides the operations that both runtimes implement. Its methods return IDs for images, pods and containers, and
-// later calls take these IDs as arguments.
+// A driver provides the operations that both muster and containerd implement. Its methods return IDs for images, pods and
+// containers, and later calls take these IDs as arguments.
 type driver interface {
 	daemonPID() int
 	pull(ctx context.Context, ref string) (image string, err error)
@@ -55,7 +55,7 @@ func checkExit(code int32) error {
 }
 
 // drivers maps the name of a runtime to the function that starts it. The function puts the runtime's daemon into the given cgroup
-// v2 directory. The runtime is killed when the job's PID namespace ends.
+// v2 directory. No function is needed to stop the runtime: it dies with the benchmark's PID namespace.
 var drivers = map[string]func(ctx context.Context, j job, daemonCgroup string) (driver, error){
 	"muster": startMuster, "containerd": startContainerd,
 }
@@ -189,7 +189,7 @@ func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 }
 
 // measureContainer measures the cost of one container, including its removal. muster removes containers only together with their
-// pod, so the benchmark runs whole pods. It subtracts the cost of a small pod from the cost of a large pod.
+// pod, so the benchmark runs whole pods. It compares a pod with one container and a pod with many.
 func (b *bench) measureContainer(ctx context.Context) error {
 	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
 	killCPU, killElapsed, killErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
@@ -258,9 +258,9 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	return err
 }
 
-// helperMemory returns the private memory of the runtime's helper processes, in MiB. The daemon and the commands in the
-// containers are not helpers. It is an error if a process is outside the measured cgroup, because its CPU time would not be
-// counted.
+// helperMemory returns the private memory of the runtime's helper processes, such as supervisors and shims, in MiB. It excludes
+// the daemon and the commands in the containers. It fails if a process is outside the measured cgroup, because its CPU time would
+// not be counted.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {
@@ -279,7 +279,7 @@ func (b *bench) helperMemory() (sum float64, err error) {
 		switch {
 		case err != nil:
 			return 0, err
-		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // skip the job's shell, the job itself and zombies
+		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // skip the parent shell, this process and zombies
 		case !slices.Contains(members, pid):
 			return 0, fmt.Errorf("process %q is outside the cgroup", argv)
 		case pid != b.daemonPID() && !strings.HasPrefix(string(argv), "sleep\x00"):

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 )
 
-// containerdConfig contains the settings that differ from containerd's defaults. containerd keeps its state and socket in /run,
-// which is private to the job.
+// containerdConfig contains the settings that differ from containerd's defaults. The state and the socket can stay in /run,
+// because each benchmark has a private /run.
 const containerdConfig = `version = 2
 root = "%[1]s/root"
 [plugins."io.containerd.internal.v1.opt"]

@@ -34,11 +34,11 @@ const jobCommand = "job"
 // A job is one benchmark of one runtime.
 type job struct {
 	Runtime, Benchmark string
-	// Dir is the runtime's data directory. Within a round, all jobs of a runtime use the same directory.
+	// Dir is the runtime's data directory. The benchmarks share it, but each repetition (see --rounds) gets a new one.
 	Dir string
 	// Cgroup is the path of the cgroup that contains the runtime and its containers. The same path is used in every cgroup hierarchy.
 	Cgroup string
-	// Registry is HOST:PORT.
+	// Registry is the address of the image registry, as HOST:PORT.
 	Registry string
 }
 

@@ -59,7 +59,7 @@ func (p *peer) query(t *testing.T) map[string]int64 {
 	return p.receive(t)
 }
 
-// until waits until the peer has made the given number of additional attempts with this result.
+// until waits until the kubelet's prober has made the given number of additional attempts with this result.
 func (p *peer) until(t *testing.T, result string, more int64) {
 	t.Helper()
 	first := p.query(t) // the metrics are global, so they include earlier tests
