@@ -61,7 +61,7 @@ func ownImage() (v1.Image, error) {
 	return mutate.AppendLayers(base, layer)
 }
 
-// saveImage writes the image in the format of "docker save".
+// saveImage writes an image of this program in the format of "docker save".
 func saveImage(w io.Writer) error {
 	image, err := ownImage()
 	if err != nil {
@@ -70,7 +70,7 @@ func saveImage(w io.Writer) error {
 	return tarball.Write(name.MustParseReference(imageHost+imagePath), image, w)
 }
 
-// serveImage runs a registry on a free loopback port, pushes the image to it, and prints its URL.
+// serveImage runs a registry on a free loopback port, pushes an image of this program to it, and prints the registry's URL.
 func serveImage(ctx context.Context) error {
 	image, err := ownImage()
 	if err != nil {
