@@ -18,9 +18,8 @@ import (
 // session would need several seconds to notice that the address is gone.
 const addressCheckInterval = time.Second
 
-// address is the IP address at which other machines reach this node. The address can change, unless it was set with --advertise.
-// If the machine loses the address, the session ends. The node then adopts the local address of its next connection to a
-// coordinator.
+// address is the IP address at which other machines reach this node. It can change, unless it was set with --advertise. If the IP
+// disappears from the machine, the agent reconnects to a coordinator. The source IP of that connection becomes the new address.
 type address struct {
 	fixed bool
 	log   *slog.Logger
@@ -52,7 +51,7 @@ func (a *address) withPortOf(listening string) string {
 // update is called with the local address of each new coordinator connection. If the node's address is gone, update replaces it
 // with that local address. It reports whether the node's address changed.
 func (a *address) update(local netip.Addr) bool {
-	wake.Clear(a.lost) // an old notification must not end the new session
+	wake.Clear(a.lost) // an earlier loss of the address must not end the new session
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if _, connected := localaddr.Find(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
@@ -107,8 +106,8 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	return ip, nil
 }
 
-// followAddress is called with the local address of each new session. If that becomes the node's new address, followAddress
-// passes it to the parts of the agent that use it.
+// followAddress is called with the local address of each new session. If the node switches to this address, followAddress updates
+// the agent's components.
 func (a *Agent) followAddress(ip netip.Addr) {
 	if !a.address.update(ip) {
 		return

@@ -92,7 +92,7 @@ type Agent struct {
 // Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
-	// A step may only use parts that earlier steps have built.
+	// The order matters: each function may use only the components that earlier functions have built.
 	for _, step := range []func(context.Context) error{
 		a.exportLogs,
 		a.findUser,

@@ -61,7 +61,7 @@ func (r *diskCheck) Run(ctx context.Context) error {
 			return nil
 		}
 		r.check()
-		if !wake.Sleep(ctx, time.Second) { // pause, so that many failing pods cause only one more check
+		if !wake.Sleep(ctx, time.Second) { // check at most once per second, even if many pods fail to start
 			return nil
 		}
 	}
@@ -109,7 +109,7 @@ func checkDataDir(dir string, recovering bool) error {
 	return checkSpace(space, recovering)
 }
 
-// checkSpace fails with ENOSPC if too few bytes or inodes are free. Some file systems report no inode counts.
+// checkSpace fails with ENOSPC if too few bytes or inodes are free. It skips the inode check if the file system does not count inodes.
 func checkSpace(s datadir.Space, recovering bool) error {
 	times := uint64(1)
 	if recovering {

@@ -38,8 +38,8 @@ func (a *Agent) dnsAddress() string {
 	return ""
 }
 
-// resolvConf returns a function that generates a pod's /etc/resolv.conf. The callback node, usually dns.NodeResolv, returns the
-// node's own resolv.conf.
+// resolvConf returns a function that generates a pod's /etc/resolv.conf. The last argument provides the node's own resolv.conf.
+// It is usually dns.NodeResolv.
 func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
 	return func(p *spec.Pod) string {
 		at := ""

@@ -64,7 +64,8 @@ func (g *gossip) Run(ctx context.Context) error {
 
 // runMember takes part in the gossip cluster until ctx ends or the node's address changes.
 func (g *gossip) runMember(ctx context.Context) error {
-	wake.Clear(g.moved) // a pending address change needs no restart, because the code below reads the current address
+	// Discard any pending notification of an address change. The code below reads the node's current address anyway.
+	wake.Clear(g.moved)
 	welcome := g.welcome.Load()
 	m, err := membership.New(membership.Config{
 		Name: g.cfg.Node, Cluster: welcome.ClusterID, Key: welcome.GossipKey, Sockets: g.sockets, Advertise: g.address.String(),

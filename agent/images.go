@@ -15,7 +15,7 @@ import (
 // cannot run them, imageMode.reason explains why.
 type imageMode struct{ mode, reason string }
 
-// refusal returns the reason why the node refuses images, or "" if it runs or ignores them.
+// refusal returns why the node refuses to run images. It returns "" unless the mode is "refuse".
 func (m imageMode) refusal() string {
 	if m.mode != spec.ImagesRefuse {
 		return ""
@@ -23,8 +23,8 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages determines the image mode from the --images setting. The argument works is true if the runtime can run images. If
-// it is false, reason explains why.
+// resolveImages decides how the node treats container images, based on the --images flag. The last two arguments say whether the
+// runtime can run images and, if not, why.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

@@ -23,7 +23,8 @@ const (
 	inventoryPause = 250 * time.Millisecond
 	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
 	noSpaceTime = 5 * time.Minute
-	// freedEnough is the number of bytes that must be freed on the disk to end noSpaceTime early.
+	// freedEnough is an amount of disk space, in bytes. Once this much is freed, the node stops reporting that it has no space
+	// for an image.
 	freedEnough = 2 * minFree
 )
 

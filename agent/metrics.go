@@ -17,8 +17,9 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// metrics records probe results under the kubelet's metric names and labels. It formats them itself, because an
-// OpenTelemetry meter can't delete the series of a removed probe (rule 13.1 of docs/probes.md). Each probe uses about 200 bytes.
+// metrics records probe results under the kubelet's metric names and labels. It does not use OpenTelemetry for these metrics,
+// because OpenTelemetry can't delete the series of a removed probe (rule 13.1 of docs/probes.md). Each probe uses about 200
+// bytes.
 type metrics struct {
 	lag metric.Float64Histogram
 
@@ -31,7 +32,7 @@ type metrics struct {
 type series struct {
 	next *series
 	id   spec.ProbeID
-	// runs counts probe runs by result. At ten runs per second, a 32-bit counter overflows after 13 years.
+	// runs counts how often the probe had each result. 32 bits are enough for 13 years at ten results per second.
 	runs [spec.ResultFailure + 1]uint32
 	took durations
 }
@@ -100,14 +101,14 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram reports whether two probes are counted in the same histogram. It assumes that their pods have the same name.
-// The histogram has no pod_uid label, so a pod shares it with its replacement.
+// sharesHistogram reports whether two probes are counted in the same histogram. Both probes must belong to pods with the same
+// name. The pod UIDs may differ, because the histogram has no pod_uid label.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget deletes the series of a removed probe. If the probe shares its histogram with another probe, the other probe inherits
-// the counts.
+// Forget deletes the metrics of a removed probe. Pods with the same name share their probe histograms. If another pod still uses
+// this probe's histogram, the counts in it are kept.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,8 +143,8 @@ type podSeries struct {
 	series
 }
 
-// snapshot copies the counters, so that a slow scrape can't block probes. If several probes have the same histogram labels, their
-// histograms are added up in the copy of the first probe.
+// snapshot copies the counters, so that a slow scrape can't block probes. It merges histograms that have the same labels. The
+// first of these histograms gets the sum, and the others are returned empty.
 func (m *metrics) snapshot() []podSeries {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -208,7 +209,7 @@ func (m *metrics) write(w io.Writer, openMetrics bool) {
 	}
 }
 
-// bucketLabels returns the values of the label le. OpenMetrics requires a decimal point in whole numbers.
+// bucketLabels returns the "le" label value of each histogram bucket. OpenMetrics requires "1.0" instead of "1".
 func bucketLabels(openMetrics bool) (les []string) {
 	for _, bound := range buckets {
 		decimals := -1

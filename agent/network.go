@@ -57,7 +57,7 @@ func (a *Agent) reportNetwork(problem string) {
 	}
 }
 
-// publishPorts forwards the host ports of a pod. Validation has limited port numbers to 65535.
+// publishPorts forwards the host ports of a pod. The port numbers have been validated, so they fit in a uint16.
 func (a *Agent) publishPorts(uid string, ports []spec.Port) error {
 	var out []hostgw.Port
 	for _, p := range ports {

@@ -45,7 +45,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler()}, nil
 }
 
-// buildProber builds the prober and its two output queues. Package runner reads a.reports, and the session reads a.results.
+// buildProber builds the prober and its two output queues: a.reports for the agent's pod runner, and a.results for the coordinator.
 func (a *Agent) buildProber(context.Context) (err error) {
 	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewReports(), session.NewResults()
 	a.probing, err = NewProbing(prober.Config{

@@ -90,8 +90,8 @@ func (d *dialer) beginSession() {
 	}
 }
 
-// dial opens a connection for a call that is not part of the session. The connection's local address does not become the node's
-// address. Otherwise the node's address could change while the session still uses the old one.
+// dial connects to the coordinator for a call outside the session. Unlike the session's connection, it never updates the node's
+// address. That address must not change while the session still uses it.
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
 
 func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
@@ -102,8 +102,8 @@ func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 
-// leasedPods is a runner.Runner that first passes the assignments of fenced pods to the node's lease. The lease then gives each
-// of these pods a slot in the shared memory that stores their deadlines.
+// leasedPods wraps a runner.Runner. It registers fenced pods with the node's lease before the Runner sees them, because they need
+// a lease deadline to start.
 type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease

@@ -25,13 +25,13 @@ const (
 	reviewTimeout = 5 * time.Second
 )
 
-// tokenCache authenticates bearer tokens on the agent's HTTPS port. Only the coordinator can validate a token, so its approval is cached.
+// tokenCache authenticates bearer tokens on the agent's HTTPS port. It asks the coordinator to validate them, and caches the valid ones.
 type tokenCache struct {
 	review   func(ctx context.Context, token string) error
 	accepted *lru.Cache[[sha256.Size]byte, time.Time]
-	// unknown limits how often the agent asks the coordinator about tokens that are not cached. This keeps unauthenticated peers
-	// from overloading the coordinator. The rate is low, because a peer can send tokens to all agents, and each request costs a
-	// TLS handshake.
+	// unknown limits how often the agent asks the coordinator to validate a token that is not cached. Without a limit,
+	// unauthenticated clients could overload the coordinator. The limit is low, because a client can attack through all agents at
+	// once, and each validation costs a TLS handshake.
 	unknown *rate.Limiter
 }
 
@@ -58,7 +58,9 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	if err == nil {
 		c.accepted.Add(key, time.Now())
 	} else if code := status.Code(err); known && (code == codes.Unavailable || code == codes.DeadlineExceeded) {
-		c.accepted.Add(key, reviewed) // keep the expired entry, so that the rate limit for unknown tokens does not apply
+		// The coordinator did not answer. Keep the token in the cache with its old review time, so that it is not rate-limited
+		// as an unknown token.
+		c.accepted.Add(key, reviewed)
 	}
 	return err
 }

@@ -70,8 +70,8 @@ func TestKnownTokenRecoversFromAnOutageDuringAFlood(t *testing.T) {
 	})
 }
 
-// The agent opens a separate connection to validate a token. That connection must not change the node's address, because the
-// session would still use the old address.
+// To validate a token, the agent opens a second connection to the coordinator. The local address of that connection must not
+// become the node's address, because the session may use a different one.
 func TestTokenReviewDoesNotChangeTheNodeAddress(t *testing.T) {
 	c := serveJoins(t)
 	d := &dialer{join: []string{c.address}, ca: c.ca, certificate: &identity.Holder{}, connected: func(local netip.Addr) {

@@ -48,8 +48,8 @@ const DefaultParent = "/muster"
 type Config struct {
 	// DataDir is the absolute path of the agent's data directory. The agent's root cgroup is named after a hash of this path.
 	DataDir string
-	// Parent is the cgroup in which the agent's root cgroup is created. The path starts with a slash, which stands for each
-	// hierarchy's mount point. The default is DefaultParent. A non-root user needs a delegated cgroup.
+	// Parent is the cgroup in which the agent's root cgroup is created. The path starts with a slash, but is relative to the
+	// cgroup mount points. The default is DefaultParent. A non-root agent needs a cgroup that is delegated to its user.
 	Parent string
 	// Mountinfo is the path of the mount table. The default is /proc/self/mountinfo.
 	Mountinfo string
@@ -121,11 +121,11 @@ func New(cfg Config) (*Manager, error) {
 	return m, nil
 }
 
-// builtinV2Files maps v1 controllers to the v2 files that provide the same feature. On a machine with both cgroup versions, the
-// v2 files are preferred, because each extra hierarchy slows down the start of a pod.
+// builtinV2Files maps cgroup v1 controllers to the v2 files that provide the same feature. On a machine with both versions, the
+// v2 files are preferred. Using the v1 controller would need another cgroup per pod, which slows down the pod's start.
 var builtinV2Files = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
 
-// hasV2Builtin reports whether the agent's root cgroup in v2 has a built-in file that replaces the named v1 controller.
+// hasV2Builtin reports whether cgroup v2 can replace the named v1 controller on this machine. See builtinV2Files.
 func (m *Manager) hasV2Builtin(name string) bool {
 	file := builtinV2Files[name]
 	if file == "" || m.root.Unified == "" {

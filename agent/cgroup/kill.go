@@ -67,9 +67,9 @@ func (g Group) Kill(timeout time.Duration) error {
 	}
 }
 
-// killOnce sends SIGKILL to all processes of the group. Kill calls it repeatedly. The first four calls use the v2 file
-// cgroup.kill, if it exists. Otherwise killOnce freezes the group and kills each process individually. Freezing prevents forks
-// and PID reuse.
+// killOnce sends SIGKILL to all processes of the cgroup. Kill calls it repeatedly. The first four calls use the v2 file
+// cgroup.kill. In later calls, or if that file is missing, killOnce freezes the cgroup and kills each process individually.
+// Freezing prevents forks and PID reuse.
 func (g Group) killOnce(round int, left []int, end time.Time) error {
 	if slices.Contains(left, os.Getpid()) {
 		return errors.New("this process is in it")

@@ -295,7 +295,7 @@ func TestSweepRemovesOnlyUnwantedGroups(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd, _ := start(t, children, "setsid sleep 600")
-	// Simulate a crash that left the group in only one hierarchy.
+	// Simulate a crash that left a pod's cgroup in only one of the cgroup hierarchies.
 	half := m.Pod("half-4").uniqueDirs()[0]
 	if err := os.Mkdir(half, 0o755); err != nil {
 		t.Fatal(err)

@@ -61,13 +61,13 @@ type Runtime interface {
 	// Cancelling ctx kills the command and its descendants. Interact fails with ErrUnsupported if the pod's supervisor is an
 	// older version without this feature.
 	Interact(ctx context.Context, id ContainerID, cmd Interaction) (exitCode int32, err error)
-	// Dial connects to a TCP port of a pod. If the pod has a network namespace, Dial tries its loopback address before the pod
-	// IP. It fails with ErrNotFound, ErrNotRunning or ErrCannotConnect.
+	// Dial connects to a TCP port of a pod. If the pod has a network namespace, Dial first tries the loopback address in that
+	// namespace, and then the pod IP. It fails with ErrNotFound, ErrNotRunning or ErrCannotConnect.
 	Dial(ctx context.Context, pod PodRef, port int) (Conn, error)
 	// List returns all pods with the newest instance of each container, whether running or exited.
 	List(ctx context.Context) (List, error)
-	// Changes returns a channel that is signalled when the result of List may have changed. Signals are coalesced, so a slow
-	// reader misses nothing. Every call returns the same channel, which is never closed.
+	// Changes returns a channel that is signalled when the result of List may have changed. A signal stays pending until it is
+	// read, and may stand for several changes. Every call returns the same channel, which is never closed.
 	Changes() <-chan struct{}
 	// Logs writes a container's output to w as plain lines, oldest first. With opts.Follow it continues until ctx is done or the
 	// instance exits.
@@ -75,9 +75,9 @@ type Runtime interface {
 	// VolumeUsage returns the disk usage of a PodVolume in bytes. It stops counting once the total exceeds limit. It fails with
 	// ErrNotFound if the pod or volume does not exist, and with ErrUnsupported for a memory volume.
 	VolumeUsage(ctx context.Context, pod PodRef, volume string, limit int64) (int64, error)
-	// StorageUsage returns the disk usage of a container instance in bytes. It counts the logs, plus the writable layer of an
-	// image or the private /tmp of a host program. It stops counting once the total exceeds limit. It fails with ErrNotFound for
-	// an unknown instance.
+	// StorageUsage returns the disk usage of a container instance in bytes. It counts the logs and the writable layer. If the
+	// container runs without an image, its private /tmp counts as the writable layer. StorageUsage stops counting once the total
+	// exceeds limit. It fails with ErrNotFound for an unknown instance.
 	StorageUsage(ctx context.Context, id ContainerID, limit int64) (int64, error)
 	// WriteFiles atomically replaces the contents of a PodVolume with files. It writes nothing if the contents are unchanged. It
 	// fails with ErrNotFound if the pod or volume does not exist.
@@ -160,7 +160,7 @@ type PodConfig struct {
 	// FenceSlot is the pod's index, from 1 to 1023, in the shared memory that stores the lease deadlines. It is 0 if the pod is
 	// not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period. If the pod is stopped because its lease expires, the period is at most 500 ms.
+	// Grace is the pod's termination grace period. When the node's lease expires, a fenced pod gets at most 500 ms to stop.
 	Grace time.Duration
 	// OwnNetwork creates a network namespace for the pod. Otherwise the pod shares the node's network.
 	OwnNetwork bool
@@ -181,7 +181,7 @@ type PodConfig struct {
 
 // File is a file that WriteFiles stores in a volume.
 type File struct {
-	// Path is relative to the volume, clean, and does not begin with "..".
+	// Path is relative to the volume. It is in the form that path.Clean returns, and does not begin with "..".
 	Path string
 	Data []byte
 	// Mode has permission bits only.
@@ -246,7 +246,7 @@ type ContainerConfig struct {
 	// For an image, they are the IDs as seen inside the container. Under IsolationUser, no other IDs exist there, so Groups is ignored.
 	UID, GID int
 	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
-	// With the other isolation levels, the container has a private /tmp, but mounts with a target below /tmp are still visible.
+	// With the other isolation levels, the container has a private /tmp. This does not hide mounts whose Target is inside /tmp.
 	Mounts []Mount
 	// Groups are supplemental groups.
 	Groups []int

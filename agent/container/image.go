@@ -69,7 +69,7 @@ type Image struct {
 	Config ImageConfig
 }
 
-// ImageConfig has an image's defaults for its containers, with the names and meanings of the OCI image specification.
+// ImageConfig contains the container defaults that an image defines. The fields follow the OCI image specification.
 type ImageConfig struct {
 	User, WorkingDir, StopSignal  string
 	Entrypoint, Cmd, Env, Volumes []string

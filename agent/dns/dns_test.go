@@ -490,8 +490,8 @@ func TestListenChangesAddress(t *testing.T) {
 	}
 }
 
-// resolvers returns a forwarder that uses fake upstream resolvers. It also returns pointers to the list of queries sent and to
-// the forwarder's fake time.
+// resolvers returns a forwarder that uses fake upstream resolvers. The second result records each query that the forwarder sends.
+// The third is the forwarder's clock, which the test can set.
 func resolvers(t *testing.T, file string, answers map[string]func(*dns.Msg, string) (*dns.Msg, error)) (*forwarder, *[]string, *time.Time) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "resolv.conf")

@@ -32,9 +32,8 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// serviceLinks returns the environment variables that the kubelet would set for a Service. For a Service without a working
-// cluster IP, only the NAME_SERVICE_* variables are returned. In that case the host is the Service's DNS name, and the ports are
-// the pods' ports.
+// serviceLinks returns the environment variables that the kubelet would set for a Service. A Service without a working cluster IP
+// gets only the NAME_SERVICE_* variables. They then contain the Service's DNS name and the ports of its pods.
 func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
 	if len(r.Ports) == 0 {
 		return nil

@@ -186,7 +186,9 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 		f.addresses, f.ports = endpoints, portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" })
 		return f, true
 	case 1:
-		if protocol, ok := strings.CutPrefix(host[0], "_"); ok { // a name such as _tcp exists only as a parent of SRV names
+		// A name such as _tcp.SERVICE has no DNS records. It exists only if there is an SRV name below it, such as
+		// _http._tcp.SERVICE.
+		if protocol, ok := strings.CutPrefix(host[0], "_"); ok {
 			return f, len(portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })) > 0
 		}
 		for _, e := range route.Endpoints {

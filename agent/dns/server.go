@@ -226,9 +226,8 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 	return packets, conns, nil
 }
 
-// listener closes a connection when a write times out, and closes all connections when its context is done. dns.Server has no
-// write timeout, and waits for all connections when it shuts down. A client that does not read could otherwise block the
-// shutdown.
+// listener prevents a client that does not read from blocking the shutdown. It closes a connection when a write times out, and
+// closes all connections when its context is done. By itself, dns.Server has no write timeout and would wait for such a client.
 type listener struct {
 	net.Listener
 	until context.Context

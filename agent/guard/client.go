@@ -39,8 +39,8 @@ type Config struct {
 	// Listen is the guard's TCP address. If a guard is already running, it switches to this address. If the port is 0 and the
 	// host is unchanged, the guard keeps its current port.
 	Listen string
-	// Loopback must be true if the node's address is a loopback address. The guard then reserves a node number N, and the node's
-	// pods use the addresses 127.77.N.x.
+	// Loopback must be true if the node's address is a loopback address. The guard then reserves an address range 127.77.N.x for
+	// the node's pods.
 	Loopback bool
 	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
@@ -51,7 +51,7 @@ type Info struct {
 	PID int
 	// Addr is the TCP address in use.
 	Addr string
-	// Node is the number N in the pod addresses 127.77.N.x, from 1 to 254. It is 0 unless Config.Loopback was set.
+	// Node selects the node's pod addresses, 127.77.<Node>.x. It is between 1 and 254, or 0 if Config.Loopback was not set.
 	Node int
 }
 
@@ -282,9 +282,8 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 
 // monitor blocks until the guard exits, the guard is stuck, or ctx is done. It kills a stuck guard.
 //
-// If outdated is true, the guard runs an old binary, and monitor kills it so that it is replaced. It first waits for
-// pingInterval, to let the agent connect to the coordinator. While the agent is connected, the coordinator does not need the
-// guard.
+// If outdated is true, the guard runs an old binary and must be replaced. monitor then kills the guard after pingInterval. This
+// delay lets the agent connect to the coordinator first. The coordinator needs the guard only while the agent is disconnected.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec

@@ -1,7 +1,7 @@
 // Package guard implements the guard, a small process on each node that outlives the agent. Other machines query it to
 // distinguish a dead agent from a dead machine. It also owns the fence page, the shared memory through which the agent passes
-// lease deadlines to supervisors. If a pod has no PID namespace, the kernel can't enforce its deadline, so the guard kills its
-// processes. This is the "best-effort" fence.
+// lease deadlines to supervisors. The kernel can enforce such a deadline only for a pod with a PID namespace. For other pods, the
+// guard kills the processes. This is called the "best-effort" fence.
 //
 // The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small. The agent starts
 // and monitors the guard through [Client] (client.go).

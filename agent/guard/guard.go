@@ -42,7 +42,8 @@ const (
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
 	// are closed immediately.
 	maxClients = 1100
-	// numberPort is the UDP port that the guard binds on 127.77.N.0. This reserves the pod addresses 127.77.N.x for its node.
+	// numberPort is a UDP port that serves as a lock. To reserve the pod addresses 127.77.N.x for its node, the guard binds this
+	// port on 127.77.N.0.
 	numberPort = 7704
 	// MaxNode is the largest node number. With number N, a node's pods use the loopback addresses 127.77.N.x.
 	MaxNode = 254
@@ -72,9 +73,8 @@ type server struct {
 	statusAt time.Time
 }
 
-// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles "guard" itself, and
-// passes the other subcommands to supervisor.Main. The command line is split in two: self is the part before the subcommand, and
-// args starts with the subcommand.
+// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. The subcommand is args[0], and self
+// is the command line before it. The "guard" subcommand runs [Main], and all others run supervisor.Main.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -341,8 +341,8 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns the guard's status as one line of text, computed after the given time. Concurrent requests share one
-// result, because computing it reads files of every pod.
+// cachedStatus returns the guard's status as one line of text. The status is never older than the request. Concurrent requests
+// share one result, because computing the status reads files of every pod.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()
 	defer s.statusMu.Unlock()

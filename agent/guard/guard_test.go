@@ -269,15 +269,16 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second)) // expires if the guard serves its connections one at a time
+	// The read times out if the connections opened above block the guard.
+	conn.SetDeadline(time.Now().Add(5 * time.Second))
 	got, err := io.ReadAll(conn)
 	if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 		t.Errorf("got %q, %v, %v", got, err, perr)
 	}
 }
 
-// This test cannot run in parallel. The test process acts as a supervisor, so the new guard searches its open files for the
-// shared memory with the lease deadlines. The guard could otherwise find the memory of another test.
+// This test cannot run in parallel. A new guard finds the shared memory with the lease deadlines among a supervisor's open files.
+// Here, the test process acts as the supervisor, so the guard could find another test's memory.
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
 	changed := make(chan error, 8)
@@ -349,8 +350,8 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	}
 }
 
-// pageHolder registers the test process as a supervisor. A new guard can then get the shared memory with the lease deadlines from
-// this process.
+// pageHolder registers the test process as a supervisor. A new guard then finds this process, and gets the shared lease deadlines
+// from it.
 func pageHolder(t *testing.T, dir string) {
 	t.Helper()
 	self, err := os.FindProcess(os.Getpid())
@@ -487,14 +488,14 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	if none := ensure(t, t.TempDir()); none.Info().Node != 0 {
 		t.Errorf("number %d without loopback", none.Info().Node)
 	}
-	stop(t, before) // this frees a lower node number, but the other guard must keep its own
+	stop(t, before) // frees a lower value of Info.Node, which the other guard must not switch to
 	for number := b.Info().Node; ; {
 		stop(t, dir)
 		again := ensure(t, dir, loopback).Info().Node
 		if again == number {
 			return
 		}
-		// Another agent on this machine may have taken the number while it was free.
+		// The guard got a different node number. That is correct only if another agent on this machine has taken the old one.
 		l, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 77, byte(number), 0), Port: 7704})
 		if err == nil {
 			l.Close()

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// openPage returns a file descriptor of the shared memory with the lease deadlines. It reuses the memory that a live supervisor
-// has open, or else creates it.
+// openPage opens the shared memory that contains the lease deadlines. If a running supervisor already has this memory open,
+// openPage reuses it. Otherwise openPage creates the memory.
 func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
@@ -35,8 +35,8 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	return fd, nil
 }
 
-// pageOf opens the shared memory from which a supervisor reads its lease deadline. It uses /proc/PID/fd, which also works for a
-// suspended process. It returns -1 if the supervisor has no such memory open.
+// pageOf opens the shared memory from which a supervisor reads its lease deadline. It returns a file descriptor, or -1 if the
+// supervisor has no such memory. It uses /proc/PID/fd, so it works even if the supervisor is suspended.
 func pageOf(s supervisor.SupervisorRecord) int {
 	dir := "/proc/" + strconv.Itoa(s.PID) + "/fd"
 	d, err := os.Open(dir)

@@ -88,13 +88,14 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 	t.verdict = v
 }
 
-// Open reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8).
+// Open reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of docs/probes.md).
 func (t *Tracker) Open(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Enabled reports whether the probe is active. The container must be running, and Observe must not have paused the probe (rule
-// 5.2.5). A startup probe is active only while Container.Started is false, and the other probes only while it is true (5.2.9).
+// Enabled reports whether the probe is active. The container must be running, and the probe must not be paused after a verdict
+// (rule 5.2.5). A startup probe is active only while Container.Started is false. The other probes are active only while
+// Container.Started is true (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
@@ -106,7 +107,7 @@ func (t *Tracker) Enabled() bool {
 func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
 
 // Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
-// reaches the threshold (rules 5.2.11 to 5.2.13).
+// reaches the threshold (rules 5.2.11 to 5.2.13 of docs/probes.md).
 //
 // A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart is
 // deferred. A paused probe resumes with the next container instance.

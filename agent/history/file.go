@@ -49,18 +49,20 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // The types and sizes of the records in the history file.
 const (
-	// A text record is a string with a uint16 length prefix. In each block, these records are numbered from firstText.
+	// A text record is a string with a uint16 length prefix. Each block of the file numbers its text records, starting at firstText.
 	recordText = 1
-	// A probe record contains the pod UID and container name, as uint32 numbers of text records, and the probe kind. In each
-	// block, probe records are numbered from 0.
+	// A probe record contains the pod UID, the container name and the probe kind. The UID and the name are uint32 references to
+	// text records. In each block, probe records are numbered from 0.
 	recordProbe   = 2
 	recordAttempt = 3
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
 	// durations (elapsed, CPU, lag), and one byte for outcome and result.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1
 	probeBytes   = 1 + 2*4 + 1
-	firstText    = 2 // number of a block's first text record; 0 and 1 are noOutput and lostOutput
-	// maxText limits the length of a text record.
+	// firstText is the number of the first text record in a block. The numbers 0 and 1 are reserved for noOutput and
+	// lostOutput.
+	firstText = 2
+	// maxText is the maximum length of a string in the file, in bytes.
 	maxText = MaxOutput
 )
 
@@ -370,9 +372,10 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text stores s in the current block b, unless it is already there, and returns the number that identifies s in that block. The
-// argument output is true if s is probe output. A block stores at most maxTexts bytes of output; beyond that, text returns
-// lostOutput.
+// text returns the ID of the string s in the file's current block, b. It stores s if the block does not have it yet.
+//
+// Set output to true if s is the output of a probe. Each block has room for maxTexts bytes of such strings. If s does not fit,
+// the result is lostOutput.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -416,8 +419,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older returns a probe's attempts from one block of the file, and that block's sequence number. It picks the newest block with
-// number < below, or the newest of all if below == 0. It returns the number 0 if there is no such block.
+// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest block whose
+// number is less than the first argument. An argument of 0 means no limit. If there is no such block, the returned number is 0.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -451,13 +454,13 @@ func (h *File) olderLocked(below uint64, id *spec.ProbeID) (out []spec.Attempt, 
 	return out, number
 }
 
-// blockProbe is a decoded probe record.
+// blockProbe identifies a probe. It is decoded from a block of the history file.
 type blockProbe struct {
 	uid, container []byte
 	kind           spec.ProbeKind
 }
 
-// read calls f for each attempt in a block, in order. It stops at the first invalid record.
+// read calls f for each probe attempt in p, one block of the history file. It reads in order, and stops at the first invalid record.
 func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 	texts := [][]byte{nil, []byte(LostOutput)}
 	var probes []blockProbe

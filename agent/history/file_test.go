@@ -237,7 +237,7 @@ func TestOutputsTakeNoMoreThanAQuarterOfABlock(t *testing.T) {
 func TestAnAttemptIsPutInTheFileWithoutAllocating(t *testing.T) {
 	f := openTestFile(t, filepath.Join(t.TempDir(), "history"), nil)
 	a := spec.Attempt{Start: time.Unix(1, 0), Instance: "process://i", Output: "ok"}
-	for range 4 * MinFile / attemptBytes { // warm up by using every block
+	for range 4 * MinFile / attemptBytes { // warm up by filling the whole history file
 		f.Add(id, &a)
 	}
 	if n := testing.AllocsPerRun(2*blockBytes/attemptBytes, func() { f.Add(id, &a) }); n != 0 {

@@ -16,8 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// whileFollowing runs f while a Follow call watches the probes of pod "u". From its second call on, Follow's callback blocks
-// until f sends on the channel gate or closes it.
+// whileFollowing runs f while History.Follow watches the probes of pod "u". The first batch of attempts is received immediately.
+// Each later batch is blocked until f sends on the given channel or closes it.
 func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
 
 func TestSlowFollowerDropsAndCountsOldestAttempts(t *testing.T) {
 	calls, _ := whileFollowing(t, func(h *History, gate chan struct{}) {
-		h.Add(id, at(0)) // the follower blocks on this attempt
+		h.Add(id, at(0)) // the Follow callback receives this attempt, and blocks until gate is closed
 		synctest.Wait()
 		for i := range QueueSize + 7 {
 			h.Add(id, at(1+i))

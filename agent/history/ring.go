@@ -58,8 +58,8 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add appends an entry. If the ring is full, add overwrites the oldest entry. It then returns that entry's output ID, so that the
-// caller can release the output.
+// add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It then returns the ID of that attempt's
+// stored output text, so that the caller can free the text.
 func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
@@ -138,7 +138,7 @@ func (o *outputs) intern(text string) uint32 {
 	return n
 }
 
-// retain adds a reference to a stored output.
+// retain increments the reference count of the probe output with the number n.
 func (o *outputs) retain(n uint32) {
 	if n >= firstSlot {
 		o.slots[n-firstSlot].uses++

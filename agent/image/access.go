@@ -2,18 +2,18 @@ package image
 
 import "slices"
 
-// access lists who may use a stored image name or layer without contacting a registry. Its elements are called keys. A key is "*"
-// (everyone), the ID of a pull secret, or, for layers only, a repository name. The list is never modified in place.
+// access lists who may use a stored image name or layer without contacting a registry. Each element, called a key, is "*"
+// (everyone) or the ID of a pull secret. For a layer, a key can also be a repository name. The list is never modified in place.
 //
 // Layers need such a list because their digests are not secret. An attacker could publish an image that refers to the layers of a
-// private image. A pull therefore reuses a stored layer only if it has one of the layer's keys. Otherwise it must download the
-// layer.
+// private image. A pull therefore reuses a stored layer only if the layer's list allows it. Otherwise, the layer is downloaded
+// again.
 type access []string
 
 const (
 	everyone = "*"
-	// maxAccessKeys limits the length of an access list, which grows with each new registry password. Dropping an old entry is
-	// harmless: a pod with that password just pulls the image again.
+	// maxAccessKeys limits how many credentials are remembered as having access to an image or layer. Forgetting an old one is
+	// harmless: a pod that uses it just pulls the image again.
 	maxAccessKeys = 64
 )
 

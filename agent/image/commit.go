@@ -21,7 +21,7 @@ type naming struct {
 	ref registry.Reference
 	// digest is the digest of the top-level manifest, if there is one.
 	digest string
-	// key determines who may use the name. It is the ID of the pull secret, or "*" for all pods.
+	// key determines which pods may use this image name. It is the ID of the pull secret, or "*" for all pods.
 	key      string
 	imported bool
 }
@@ -44,7 +44,8 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		// Mark only the tag as imported. If the tag moves to another image, the old image can then be garbage-collected.
+		// Imported images are not garbage-collected. Mark only the tag as imported, not the name REPOSITORY@DIGEST. The image can
+		// then be collected after the tag moves to another image.
 		set(byDigest, false)
 	}
 	set(n.ref.String(), n.imported)

@@ -38,7 +38,7 @@ type download struct {
 	key downloadKey
 	// session is the registry connection of the pull that started the download.
 	session *registry.Session
-	// keys lists who may use the downloaded layer.
+	// keys is the access list of the downloaded layer. It determines which pulls may reuse the layer.
 	keys     access
 	cancel   context.CancelFunc
 	received atomic.Int64
@@ -66,8 +66,8 @@ func (d *download) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// joinDownloadLocked returns a download of the blob. It shares another pull's download if it may, and otherwise starts a new one.
-// The caller must call leaveDownload afterwards.
+// joinDownloadLocked returns a download of the blob. It reuses the download of another pull if p has permission to read that
+// data. Otherwise, it starts a new download. The caller must call leaveDownload afterwards.
 func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 	s, key := p.store, downloadKey{p.ref.Host, blob.Digest, blob.Size}
 	for _, d := range s.downloads[key] {
@@ -107,7 +107,7 @@ func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) er
 	return copyVerified(io.MultiWriter(&unpack.SpaceGuard{Dir: dir}, io.NewOffsetWriter(d.file, 0), d), body, blob)
 }
 
-// leaveDownload drops a pull's reference to a shared download. d may be nil.
+// leaveDownload records that one image pull no longer needs d, which may be nil. It cancels the download if no other pull needs it.
 func (s *Store) leaveDownload(d *download) {
 	if d == nil {
 		return
@@ -142,8 +142,8 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add calls run in a new goroutine, once the earlier downloads have started and fewer than parallelDownloads are running. If ctx
-// ends first, run is called immediately.
+// add queues a download, which the callback performs in a new goroutine. Downloads start in order, with at most parallelDownloads
+// at a time. If ctx ends while the download is queued, the callback is called immediately.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started

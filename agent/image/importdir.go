@@ -34,7 +34,7 @@ func (s *Store) importDir() string { return filepath.Join(s.cfg.Dir, "import") }
 // importFile tracks one version of an archive in the import directory.
 type importFile struct {
 	fingerprint string
-	// scans is the number of earlier directory scans that found the archive with this fingerprint.
+	// scans counts the earlier scans of the import directory that saw this version of the archive.
 	scans int
 	err   error
 }

@@ -19,7 +19,7 @@ type layer struct {
 	Name string
 	// SizeBytes is the unpacked size. It is set together with Name.
 	SizeBytes int64
-	// Access lists who may reuse the layer. It is empty until the layer is unpacked.
+	// Access restricts which image pulls may reuse the layer, by pull secret or repository. It is empty until the layer is unpacked.
 	Access access
 
 	// refs counts the images and the running pulls that need the layer.
@@ -58,8 +58,8 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// In the OCI specification, the chain ID of the lowest layer is simply its diff ID (content digest). Here it is hashed
-		// too. Otherwise an attacker could make one layer have the same chain ID as a stack of other layers.
+		// Unlike the OCI specification, also hash the diff ID (content digest) of the lowest layer. Otherwise, an attacker could
+		// craft one layer with the same chain ID as a stack of other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -91,10 +91,11 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last layer in chain. The argument keys lists who may use the layer, and is added to layer.Access.
+// unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that later pulls with these keys
+// can reuse the layer.
 //
-// The layer may already be stored as part of a private image that keys gives no access to. The caller must then prove that it has
-// the content. In that case blob is unpacked only to verify it, and the new copy is discarded.
+// The layer may already be stored for a private image that the caller may not use. unpackTop then unpacks blob only to verify
+// that the caller has the content, and discards the new copy.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

@@ -43,7 +43,7 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys lists who may reuse the layers that this pull downloads.
+	// keys is the access list for the downloaded layers. A later pull may reuse these layers if it has one of the keys.
 	keys access
 
 	meta *metadata
@@ -92,8 +92,8 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// heldKeys returns this pull's access rights, which decide whether it may reuse a stored layer. They include the repository's
-// name, because the registry has just granted access to that repository.
+// heldKeys returns the access keys that allow this pull to reuse stored layers. The repository's name counts as a key, because
+// the registry has just granted access to that repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
 // startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes
@@ -140,8 +140,8 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 			if d.session.Equal(p.session) {
 				return d.err
 			}
-			// The failed download was started by another pull, with a different server, repository or credential. Retry with
-			// those of this pull.
+			// Another pull started the failed download, and used a different server, repository or credential. Retry with this
+			// pull's own settings.
 			s.mu.Lock()
 			p.downloads[i] = p.joinDownloadLocked(blob)
 			s.mu.Unlock()

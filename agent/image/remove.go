@@ -144,7 +144,7 @@ func (s *Store) collect(targetPercent float64) bool {
 }
 
 // dropLeastRecentlyUsed removes the least recently used image from s.index and returns it. It skips images that are imported, in
-// use, or were used within minUnused. It returns nil if no other image exists.
+// use, or unused for less than minUnused. It returns nil if no image can be removed.
 func (s *Store) dropLeastRecentlyUsed() *record {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

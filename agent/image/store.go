@@ -8,8 +8,8 @@
 //	layers/N.json   an image's configuration
 //	import/         archives to load
 //
-// The index is written only after the files that it lists are on disk. Other entries of layers/ are never used, and the next
-// start deletes them.
+// The index is written only after the files that it lists are on disk. Anything in layers/ that the index does not list is
+// ignored, and is deleted when the store is next opened.
 package image
 
 import (
@@ -53,7 +53,7 @@ type Store struct {
 	registry  *registry.Client
 	changes   chan struct{}
 	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
-	// slow, so New leaves it to Run or to the first pull or import.
+	// slow, so it is not called by New, but by Run and before a pull or import.
 	deleteLeftovers func()
 
 	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the

@@ -20,17 +20,18 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// MaxSlots is the number of fenced pods that fit on a Page. Their slots are numbered from 1, because slot 0 is the header.
+// MaxSlots is the maximum number of fenced pods on a node. Each needs a slot in the shared memory with the lease deadlines. Slots
+// are numbered from 1, because slot 0 is the header.
 const MaxSlots = 1023
 
-// ackWait limits how long Slot waits for the coordinator to acknowledge a renewal, which gives a new pod its first deadline. The
-// acknowledgement normally arrives within milliseconds.
+// ackWait limits how long Lease.Slot waits for a new pod's first lease deadline. The pod gets that deadline when the coordinator
+// acknowledges a lease renewal, normally within milliseconds.
 const ackWait = time.Second
 
 // Errors returned by Slot.
 var (
-	// ErrNotAssigned means that the current session has not assigned the binding, or that too little time is left before the
-	// binding's deadline to start the pod.
+	// ErrNotAssigned means that the current session has not assigned the pod with this epoch. It is also returned if the lease
+	// expires too soon to start the pod.
 	ErrNotAssigned = errors.New("not assigned by the current session")
 	// ErrNoSlot means that the node already has MaxSlots fenced pods.
 	ErrNoSlot = fmt.Errorf("all %d slots of the fence page are taken", MaxSlots)
@@ -42,11 +43,11 @@ type Page interface {
 	// Assign reserves a slot for the binding with the given epoch, and clears the slot's deadline. If epoch is 0, it frees the slot.
 	Assign(slot int, epoch int64)
 	SetDeadline(slot int, at time.Duration)
-	// Deadline returns the slot's deadline, or 0 if the slot belongs to another epoch.
+	// Deadline returns the lease deadline of the pod in the given slot. It returns 0 if the slot is not reserved for the given epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed returns the latest time at which the supervisor's timer will kill the pod in the given slot.
+	// Armed returns the latest time at which a pod's kill timer can fire. It returns 0 if the supervisor has not set that timer.
 	Armed(slot int) time.Duration
-	// Latest returns the maximum of Deadline and Armed over all slots.
+	// Latest returns the latest time that the methods Deadline and Armed report for any pod.
 	Latest() time.Duration
 }
 
@@ -64,7 +65,7 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the shared memory in which slot was reserved. A new guard may have replaced it since then.
+	// page is the shared memory in which the pod got a slot for its lease deadline. It may be outdated after a guard restart.
 	page Page
 }
 
@@ -83,8 +84,8 @@ type Lease struct {
 	acked chan struct{}
 }
 
-// sessionRecord is the content of sessionFile: the last session number and where the data directory was at that time. Older
-// agents did not record the location.
+// sessionRecord is the content of sessionFile. It stores the last session number and the location of the data directory during
+// that session. Older agent versions did not store the location.
 type sessionRecord struct {
 	Instance  string `json:"instance"`
 	Session   int64  `json:"session"`
@@ -97,7 +98,7 @@ const sessionFile = "session.json"
 
 func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, sessionFile) }
 
-// Instance returns the agent instance ID that is stored in a data directory.
+// Instance reads the ID that identifies an agent's data directory.
 func Instance(dir string) (string, error) {
 	var id sessionRecord
 	b, err := os.ReadFile(filepath.Join(dir, sessionFile))
@@ -107,8 +108,9 @@ func Instance(dir string) (string, error) {
 	return id.Instance, err
 }
 
-// New returns a Lease that continues from the stored session number. If the data directory is new, copied or moved, New calls
-// newInstance for a new agent instance ID. A copy must not reuse the old ID, because the original agent may still be running.
+// New returns a Lease. It reads the agent's instance ID and last session number from the data directory. If the directory is new,
+// copied or moved, it calls newInstance to generate an ID. A copied directory needs its own ID, because the original agent may
+// still be running.
 func New(cfg Config, newInstance func() string) (*Lease, error) {
 	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())
@@ -172,8 +174,7 @@ func (l *Lease) Sent(session int64, n uint64) {
 	l.holder.Sent(session, n, l.cfg.Now())
 }
 
-// Acked handles the acknowledgement of renewal n. It extends the deadlines of the assigned pods to the send time of that renewal
-// plus ttl.
+// Acked handles the acknowledgement of lease renewal n. The assigned pods may then run until ttl after that renewal was sent.
 func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -186,8 +187,10 @@ func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = make(chan struct{})
 }
 
-// putLocked writes the binding's deadline, if there is one, to shared memory. If the memory was replaced, putLocked first
-// reserves the same slot again. That is safe because the memory is only replaced while no supervisor is running.
+// putLocked writes a pod's lease deadline, if it has one, to the memory that the agent shares with the supervisors.
+//
+// If that memory has been recreated, putLocked first reserves the pod's slot in the new memory. This is safe because the memory
+// is recreated only while no supervisor is running.
 func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	page := l.cfg.Page()
 	if page != h.page {
@@ -199,8 +202,8 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	}
 }
 
-// Assign adds fenced bindings to the session's assignments. If full is true, the bindings replace all earlier assignments. New
-// bindings get their deadline when the coordinator acknowledges a later renewal.
+// Assign records that the given session has assigned these fenced pods to the node. If full is true, they replace all earlier
+// assignments. A new pod gets a lease deadline only when the coordinator acknowledges a later renewal.
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -209,7 +212,7 @@ func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	}
 }
 
-// Withdraw removes bindings from the session's assignments, so their deadlines are no longer extended.
+// Withdraw removes bindings from the session's assignments. Renewals then no longer extend the lease deadlines of those pods.
 func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -219,9 +222,10 @@ func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.forgetLocked()
 }
 
-// Slot returns the number of the slot that holds a binding's deadline in shared memory. The current session must have assigned
-// the binding, and the deadline must leave enough time to start the pod. If necessary, Slot waits up to ackWait for a renewal to
-// extend the deadline. The binding keeps its slot until Release is called.
+// Slot returns the index at which a pod's lease deadline is stored in shared memory. The index stays reserved until Release is called.
+//
+// The pod must have been assigned in the current session. If the deadline is too close to start the pod, Slot waits up to ackWait
+// for a lease renewal.
 func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
 	wait := time.NewTimer(ackWait)
 	defer wait.Stop()
@@ -243,8 +247,8 @@ func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 	}
 }
 
-// trySlot is like Slot but does not wait. If the binding is assigned but its deadline is missing or too close, trySlot also
-// returns a channel that is closed at the next acknowledgement.
+// trySlot is like Lease.Slot but does not wait. If the lease must be extended before the pod can start, it returns an error and a
+// channel. The channel is closed when the coordinator next acknowledges a renewal.
 func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -252,7 +256,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		return 0, nil, ErrNotAssigned
 	}
 	page, now := l.cfg.Page(), l.cfg.Now()
-	// A supervisor exits immediately if its deadline is missing or too close.
+	// The pod needs a lease deadline that leaves enough time to start. Otherwise its supervisor would exit immediately.
 	if at, ok := l.holder.Deadline(b); !ok || at-now < fence.MinTimeToStart {
 		return 0, l.acked, fmt.Errorf("lease not yet extended: %w", ErrNotAssigned)
 	}
@@ -261,8 +265,8 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		return h.slot, nil, nil
 	}
 	for i := 1; i <= MaxSlots; i++ {
-		// Skip a slot whose kill timer is still running. It may belong to a pod from before the agent restarted, for which Adopt
-		// has not been called yet.
+		// Skip a shared memory slot whose kill timer is still running. After an agent restart, the slot may belong to a running
+		// pod that the agent has not adopted yet.
 		if l.taken[i] || page.Armed(i) > now {
 			continue
 		}
@@ -275,7 +279,8 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 	return 0, nil, ErrNoSlot
 }
 
-// Adopt registers a pod that kept running while the agent restarted. The pod keeps its slot and its deadline in shared memory.
+// Adopt registers a pod that kept running while the agent restarted. The pod keeps its lease deadline, which is stored in shared
+// memory at the given slot.
 func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -286,13 +291,14 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	page := l.cfg.Page()
 	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
-		h.page = nil // shared memory has no deadline for this pod, so make putLocked reserve the slot again
+		// The shared memory has no lease deadline for this pod. Make putLocked register the pod there again.
+		h.page = nil
 	}
 	l.taken[slot], l.slots[b] = true, h
 	l.holder.Adopt(b, page.Deadline(slot, epoch))
 }
 
-// Live reports whether a binding's deadline is in the future, which proves that its pod has not been moved to another node.
+// Live reports whether a pod's lease deadline is in the future. If so, the pod cannot have moved to another node.
 func (l *Lease) Live(uid string, epoch int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -300,7 +306,7 @@ func (l *Lease) Live(uid string, epoch int64) bool {
 	return h != nil && l.cfg.Page().Deadline(h.slot, epoch) > l.cfg.Now()
 }
 
-// Release frees the slot that holds a binding's deadline. Call it only after all processes of the pod have exited.
+// Release frees the slot in shared memory that holds a pod's lease deadline. Call it only after all processes of the pod have exited.
 func (l *Lease) Release(uid string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -315,7 +321,8 @@ func (l *Lease) Release(uid string, epoch int64) {
 	l.forgetLocked()
 }
 
-// forgetLocked drops the bindings that are neither assigned nor using a slot.
+// forgetLocked drops the bindings that are no longer assigned to this node. It keeps those that still have a slot in the shared
+// memory with the lease deadlines.
 func (l *Lease) forgetLocked() {
 	for _, b := range l.holder.Unassigned() {
 		if l.slots[b] == nil {
@@ -324,8 +331,8 @@ func (l *Lease) forgetLocked() {
 	}
 }
 
-// Longest returns how much longer any fenced pod on this node can run without a renewal. It also considers the supervisors' kill
-// timers, and pods for which Adopt has not been called yet.
+// Longest returns the longest time that a fenced pod on this node can still run if the lease is not renewed. It also reads the
+// deadlines and kill timers in shared memory, which covers pods started before an agent restart.
 func (l *Lease) Longest() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -113,7 +113,7 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
-		then  fence.Incarnation // where the data directory was before; zero if an older agent did not record it
+		then  fence.Incarnation // stored by the previous run of the agent; zero if that version did not store it
 		now   fence.Incarnation
 		moved bool
 	}{

@@ -25,7 +25,8 @@ func InNamespace(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			// Unlock only a thread that is back in its own namespace. Go terminates a thread that stays locked.
+			// Unlock the thread only if it is back in its original namespace. Otherwise it stays locked, and Go terminates it
+			// when the goroutine exits.
 			runtime.UnlockOSThread()
 		}
 		done <- err

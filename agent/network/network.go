@@ -1,8 +1,8 @@
 // Package network allocates pod IP addresses. The source of the addresses depends on the node:
 //
 //   - With the host-gw pod network (the "flat" network), they come from the node's pod CIDR.
-//   - A node with a loopback address has a number N, which its guard reserves. Its pods get 127.77.N.1 to 250, followed by
-//     the same ranges in 127.76, 127.75 and 127.74.
+//   - If the node has a loopback address, its guard reserves a number N. Pods get 127.77.N.1 to 127.77.N.250. Further
+//     addresses come from 127.76.N.x, 127.75.N.x and 127.74.N.x.
 //   - Otherwise all pods use the node's address.
 //
 // This package does not configure the kernel. Package hostgw sets up the pod network, and package proxy implements Service addresses.
@@ -71,9 +71,9 @@ type Config struct {
 	Path string
 	// Node is the third byte of the pods' loopback addresses, from 1 to 254: node 3 uses 127.77.3.x. If it is 0, pods use NodeAddress.
 	Node int
-	// NodeAddress returns the node's own address, used when Node is 0.
+	// NodeAddress returns the node's own IP address. Pods share this address if Config.Node is 0.
 	NodeAddress func() string
-	// Flat, if true, makes the allocator take addresses from the CIDR that is passed to Use. Node and NodeAddress are then ignored.
+	// Flat is true if pods get their addresses from the node's pod CIDR, which Allocator.Use sets. Node and NodeAddress are then ignored.
 	Flat bool
 }
 
@@ -93,7 +93,8 @@ type cooldown struct {
 	until time.Time
 }
 
-// file is the stored form of the allocations. Pods maps each UID to an address index that starts at 1.
+// file is the stored form of the allocated addresses. Pods maps each pod's UID to the position of its address in the node's
+// range, counted from 1.
 type file struct {
 	Node int               `json:"node,omitempty"`
 	CIDR netip.Prefix      `json:"cidr,omitzero"`
@@ -313,7 +314,8 @@ func (a *Allocator) addressLocked(n uint16) string {
 	return netip.AddrFrom4([4]byte{127, byte(77 - n/MaxPods), byte(a.cfg.Node), byte(1 + n%MaxPods)}).String()
 }
 
-// numberLocked is the inverse of addressLocked. It returns 0 for an address outside this node's range.
+// numberLocked returns the position of an address in this node's pod address range, starting at 1. It returns 0 if the address is
+// outside the range.
 func (a *Allocator) numberLocked(address string) uint16 {
 	for n := uint16(1); n <= a.capacity(); n++ {
 		if (a.cfg.Node != 0 || a.cidr.IsValid()) && a.addressLocked(n) == address {

@@ -14,7 +14,7 @@ const (
 	costWarningInterval = time.Hour
 )
 
-// ProbeUsage is the cumulative CPU time of a probe and the number of attempts that it covers.
+// ProbeUsage counts the measured attempts of a probe and their total CPU time.
 type ProbeUsage struct {
 	CPU      time.Duration
 	Attempts int

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// costSample is the input of one check: the time since the previous check and each probe's cumulative CPU time.
+// costSample is one measurement of the probes' CPU cost. It has the time since the previous sample, and each probe's total CPU
+// time so far.
 type costSample struct {
 	after               time.Duration
 	instance            string
@@ -100,7 +101,7 @@ func TestCostWarningComesWithinTwoMinutesAndOnlyAboveThreshold(t *testing.T) {
 		allowed := float64(limit) / 1000 * float64(percent) / 100 // in cores
 		share := rapid.Float64Range(0, 2).Draw(t, "share")
 		if share > 0.99 && share < 1.01 {
-			return // too close to the threshold
+			return // this close to the threshold, the test cannot predict whether there is a warning
 		}
 		var cost ProbeCost
 		start := time.Unix(1_700_000_000, 0)

@@ -11,8 +11,7 @@ import (
 // Machine.AddDetails, which adds the data to the container's history.
 type DetailRequest struct {
 	Container, Instance string
-	// Probe selects the probe whose last attempts are needed. If Probe is zero, the request is for the instance's last measured
-	// memory use.
+	// Probe selects the probe whose last attempts are needed. Zero asks for the container's last measured memory use instead.
 	Probe spec.ProbeKind
 }
 
@@ -51,8 +50,10 @@ func (c *container) recordTermination(in *Instance) {
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
 
-// AddDetails answers a DetailRequest. If the request names a probe, pass that probe's attempts, oldest first. Otherwise pass the
-// instance's memory use in bytes and the time of that measurement.
+// AddDetails adds the requested data to a container's history, to explain why an instance ended.
+//
+// If a.Probe is set, attempts must contain that probe's attempts, oldest first. Otherwise, memory must be the instance's memory
+// use in bytes, measured at the given time.
 func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory int64, at time.Time) {
 	c := m.containers[a.Container]
 	if c == nil {

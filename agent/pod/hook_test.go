@@ -119,7 +119,7 @@ func TestPostStartResultOfOldInstanceIsIgnored(t *testing.T) {
 	w.hold[pod.RunPostStart] = true
 	w.step()
 	w.exit("web", 1)
-	w.after(time.Minute) // the container restarts, but its new hook waits until the old one is done
+	w.after(time.Minute) // the container restarts, but its postStart hook waits for the hook of the old instance
 	w.m.Done(w.now, w.w, w.pending[0].Seq, pod.Result{Failure: pod.Other})
 	w.step()
 	if w.hasEvent("FailedPostStartHook") || len(w.pending) != 2 || !w.instance("web").Running {

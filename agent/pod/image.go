@@ -34,7 +34,7 @@ type pull struct {
 	progress string
 }
 
-// needsImage reports whether the container's next start still waits for its image.
+// needsImage reports whether the container must wait for its image before it can start.
 func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }

@@ -26,7 +26,7 @@ func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	})
 }
 
-// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1).
+// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1 of docs/probes.md).
 func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	if m.initialized(w, s) {
 		return nil
@@ -40,7 +40,7 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	return names
 }
 
-// initFailed reports whether an init container has failed and will not restart (rule 9.4).
+// initFailed reports whether an init container has failed and will not restart (rule 9.4 of docs/probes.md).
 func (m *Machine) initFailed(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if c.role == plainInit && c.exited() && c.Instance.ExitCode != 0 && !c.willStart(w, sc) {
@@ -70,8 +70,8 @@ func (m *Machine) markEnding(w *Desired) {
 	}
 }
 
-// due returns the containers to start now, in spec order. If a container must wait for its back-off, due records an event and
-// sets plan.Recheck to the end of the wait.
+// due returns the containers to start now, in spec order. For a container that is still in back-off, it records an event and sets
+// plan.Recheck to the end of the back-off.
 func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due []*spec.Container) {
 	want := func(sc *spec.Container, c *container) {
 		if c.needsBackoff() {
@@ -126,7 +126,7 @@ func (c *container) needsBackoff() bool {
 }
 
 // stopSidecar stops the last running sidecar and returns it, or nil if none is running. Sidecars stop one at a time in reverse
-// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4).
+// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4 of docs/probes.md).
 func (m *Machine) stopSidecar(now time.Time, w *Desired, plan *Plan) *container {
 	for _, sc := range slices.Backward(w.Pod.Spec.AllContainers()) {
 		c := m.containers[sc.Name]

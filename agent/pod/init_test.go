@@ -223,7 +223,8 @@ func TestNewSandboxRerunsInitContainersWithoutBackOff(t *testing.T) {
 	w.wantActions(t, "start container s", "start container web")
 }
 
-// Regular containers only run after the init containers have completed in the same sandbox. No container runs in a final phase.
+// Regular containers only run after the init containers have completed in the same sandbox. No container runs once the pod is
+// Succeeded or Failed.
 func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")

@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deferralReportDelay is how long a restart must wait for the restart limiter before the pod's status and an event say so.
-// Usually the coordinator allows the restart sooner.
+// deferralReportDelay is the delay before a deferred restart is reported in the pod's status and in an event. Usually the
+// coordinator allows the restart sooner.
 const deferralReportDelay = time.Second
 
 // Limiter is what the restart limiter has decided for this pod; see coordinator/restartlimit. With the zero value, a liveness
@@ -17,7 +17,7 @@ type Limiter struct {
 	On bool
 	// Allowed means that this pod may restart after a liveness failure.
 	Allowed bool
-	// Limiting means that too many pods of the Deployment are failing.
+	// Limiting means that restarts are being deferred, because too many pods of the Deployment are failing.
 	Limiting bool
 }
 

@@ -15,9 +15,9 @@ const (
 	// retryFirst is the first delay before a failed action is retried. The delay doubles after each failure, up to retryMax.
 	retryFirst = time.Second
 	retryMax   = 30 * time.Second
-	// retryFenced is the delay before retrying an action for which the lease had too little time left.
+	// retryFenced is the retry delay for an action that was refused because the node's lease had expired or was about to.
 	retryFenced = 200 * time.Millisecond
-	// resync is how often an unready container gets an extra readiness probe if the pod's state does not change.
+	// resync is the interval between extra readiness probes of an unready container. It applies while the pod's state does not change.
 	resync = time.Minute
 	// stopSlack is how long a container may keep running after its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
@@ -32,14 +32,14 @@ type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced means that the lease has expired and the pod waits for a new assignment.
+	// fenced means that the node's lease has expired. The pod cannot run until the coordinator assigns it to this node again.
 	fenced bool
-	// fencedSandbox identifies, by its creation time, the sandbox that was killed when the lease expired. It prevents handling
-	// the same expiry twice.
+	// fencedSandbox is the creation time of the sandbox that was killed when the lease expired. It prevents the Machine from
+	// handling the same expiry twice.
 	fencedSandbox time.Time
 	// evicted is the pod's status message if the node has terminated the pod permanently. Otherwise it is empty.
 	evicted string
-	// evictedReason is the status reason of such a terminated pod. It defaults to ReasonEvicted.
+	// evictedReason is the pod's status reason if the node has terminated the pod permanently. It defaults to ReasonEvicted.
 	evictedReason string
 	// mayHaveStarted means that a container's command may have run, although the runtime never confirmed the start.
 	mayHaveStarted bool
@@ -57,7 +57,8 @@ type Machine struct {
 	inflight  map[int]Action
 	retry     retry
 	events    []Event
-	// changed is true if the pod's state has changed since Decide last requested extra readiness probes.
+	// changed is true if the pod's state has changed. Decide then runs the readiness probes of unready containers early, and
+	// clears the flag.
 	changed   bool
 	triggered time.Time
 }
@@ -89,8 +90,8 @@ type container struct {
 	role role
 	// ending is set for a sidecar whose pod has finished.
 	ending bool
-	// restored is the container's status from before the agent restarted. It is only used while its ID matches the ID of the
-	// current instance (rule 11.3).
+	// restored is the container's status from before the agent restarted. It is ignored once the container has a new instance
+	// (probe rule 11.3).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -108,20 +109,20 @@ type container struct {
 	// killed is the time at which a failed liveness probe last killed the container, on the monotonic clock. It is zero if the
 	// agent has restarted since then.
 	killed time.Time
-	// preStopStarted is the ID of the instance whose preStop hook must not run again.
+	// preStopStarted is the ID of the instance whose preStop hook has already started or must be skipped.
 	preStopStarted string
-	// backoffReported is the Instance.Attempt of the last restart that got a BackOff event. It prevents repeated events for one restart.
+	// backoffReported is the number of the last restart that got a BackOff event. It limits these events to one per restart.
 	backoffReported int32
 	// waiting is the reason why the container cannot start now.
 	waiting spec.Waiting
 	retry   retry
 	pull    pull
 	due     bool
-	// needsMemory is true after an OOM kill, until Decide has asked its caller how much memory the instance used.
+	// needsMemory means that the container was OOM-killed, and its last measured memory usage has not been requested yet.
 	needsMemory bool
 }
 
-// verdict is the state of one probe of the newest instance.
+// verdict is the state of one probe of a container's newest instance.
 type verdict struct {
 	result spec.Result
 	// errored is the error message while the probe cannot be executed.
@@ -130,8 +131,8 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. It resumes from the checkpoint m, which is nil for a new pod. The map argument, which
-// may be nil, holds each container's restart count from earlier nodes. If assigned is false, the pod gets no sandbox until
+// New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil for a new pod. The optional
+// map holds each container's restart count from the pod's previous nodes. If assigned is false, the pod gets no sandbox until
 // Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
@@ -180,8 +181,8 @@ func (m *Machine) Checkpoint() Checkpoint {
 	return mem
 }
 
-// Reassigned allows the pod to start again after its lease has expired. Call it only when a new session assigns the pod. That
-// session must have begun after the expiry.
+// Reassigned allows the pod to start again after the node's lease has expired. Call it only when the pod is assigned in a session
+// that began after the lease expired.
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
@@ -209,7 +210,7 @@ func (m *Machine) Idle() bool {
 	return true
 }
 
-// Done records the result of an action. Later calls of Decide must be given a state that was observed after the action finished.
+// Done records the result of an action. The caller must then observe the pod again before it calls Decide.
 func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	a, ok := m.inflight[seq]
 	if !ok {
@@ -387,8 +388,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, wall(now), 137, 9, s.DeadReason
 		}
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
-		// The runtime lists only its latest instance of each container. If that is older than the recorded instance, the recorded
-		// instance has disappeared.
+		// The runtime lists only the latest instance of each container. If it lists an instance older than c.Instance, then
+		// c.Instance has disappeared.
 		seen[in.Name] = c.Instance == nil || in.Attempt >= c.Instance.Attempt
 		m.observeInstance(now, c, in)
 		c.Sandbox = wall(s.CreatedAt)
@@ -458,7 +459,7 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 		if !old.Running || *old == in {
 			return // unchanged, or already terminated
 		}
-	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // the runtime listed it as running, but its start then failed
+	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // the instance was listed as running, but then failed to start
 	case in.Attempt <= old.Attempt:
 		return
 	default:
@@ -652,8 +653,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// stop plans to stop a running instance with the grace period g. If the instance is already stopping, the grace period can only
-// become shorter. If a failed probe caused the stop, pass the probe's kind. Otherwise pass 0.
+// stop adds an action to the plan that stops a running container, with the grace period g. If the container is already stopping,
+// the grace period can only become shorter. If a failed probe caused the stop, pass the probe's kind. Otherwise pass 0.
 func (m *Machine) stop(
 	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
 ) {
@@ -667,7 +668,7 @@ func (m *Machine) stop(
 			return
 		}
 		m.event(spec.EventNormal, "Killing", why, sc.Name)
-		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2).
+		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2 of docs/probes.md).
 		hook = sc.PreStop != nil && c.preStopStarted != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
 	}
 	if c.recordStop(now, g, why, probe) && probe != 0 {
@@ -701,7 +702,7 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 		}
 		alive = true
 		if !w.Pod.Deleting() {
-			c.MustRestart = c.Instance.ID // restart the container if the pod ends up staying on this node
+			c.MustRestart = c.Instance.ID // if the request to stop the pod is withdrawn, the container must restart
 		}
 		m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)
 		if c.deadline.After(last) {
@@ -785,7 +786,8 @@ func (p *Plan) recheck(t time.Time) {
 	}
 }
 
-// planProbes lists the probes that should run, and triggers the readiness probes of unready containers (rule 5.5.1).
+// planProbes lists the probes that should run. It also triggers the readiness probes of unready containers (rule 5.5.1 of
+// docs/probes.md).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	trigger := m.changed || now.Sub(m.triggered) >= resync
 	for sc, c := range m.inOrder(w) {
@@ -793,7 +795,8 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
-			// A container that will not restart has no probes (rule 5.1.4). A terminating pod keeps only readiness probes (10.1).
+			// An exited container that will not restart has no probes (probe rule 5.1.4). A terminating pod keeps only its
+			// readiness probes (rule 10.1).
 			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.willStart(w, sc)) {
 				continue
 			}
@@ -827,12 +830,13 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready reports whether the container is ready (rule 7.2). After an agent restart, the container keeps its saved readiness until
-// the probe reaches a verdict, so clients see no change. This differs from rule 11.3, which uses the readiness of the whole pod.
+// ready reports whether the container is ready (probe rule 7.2). After an agent restart, the container keeps its saved readiness
+// until the probe reaches a verdict, so clients see no change. The kubelet uses the readiness of the whole pod instead (rule
+// 11.3).
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
-		return c.succeeded() // an init container is ready once it has succeeded (rule 7.3)
+		return c.succeeded() // an init container is ready once it has succeeded (probe rule 7.3)
 	case !c.running() || !c.started(sc):
 		return false
 	case sc.Readiness == nil:

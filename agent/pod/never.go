@@ -5,14 +5,15 @@ import "github.com/musterhq/muster/internal/spec"
 // AssumeStarted makes the Machine assume that the pod may already have run, even if no instance is recorded on this node.
 func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
 
-// cannotRerun reports whether the pod has restartPolicy Never and may have started. Such a pod must not run again in a new sandbox.
+// cannotRerun reports whether the pod has restartPolicy Never and has possibly run already. Such a pod must not run again in a
+// new sandbox.
 func (m *Machine) cannotRerun(w *Desired) bool {
 	started := m.mayHaveStarted || m.any(func(c *container) bool { return c.Instance != nil })
 	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
 }
 
-// failInterrupted fails a pod with restartPolicy Never that has lost its sandbox or must leave the node. A pod that has certainly
-// not started yet is not affected. As after an eviction, the phase becomes Failed only when no container is running.
+// failInterrupted fails a pod that has lost its sandbox or must leave the node. It applies only if the pod has restartPolicy
+// Never and may have started. The phase becomes Failed only after all containers have stopped.
 func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	if !m.cannotRerun(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return

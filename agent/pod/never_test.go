@@ -66,7 +66,7 @@ func TestNeverPodFailsOnlyAfterItsContainersHaveEnded(t *testing.T) {
 	w.step()
 	w.restart()
 	w.hold[pod.StopContainer] = true
-	for _, w.w.Stop = range []bool{false, true, false} { // a drain that is canceled
+	for _, w.w.Stop = range []bool{false, true, false} { // a drain starts and is then canceled
 		if phase := w.step().Status.Phase; phase != spec.PhaseRunning {
 			t.Fatalf("phase %s while the container runs", phase)
 		}
@@ -90,7 +90,7 @@ func TestOrderlyEndCausesNoWarning(t *testing.T) {
 			w.verdict("web", spec.Readiness, spec.ResultFailure)
 			w.finish(w.pending[0])
 			w.step()
-			w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // the runtime reports a sandbox as dead while removing it
+			w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // the runtime also reports this during normal pod removal
 			w.step()
 			w.finish(w.pending[1])
 			if !w.step().Stopped || w.hasEvent("Warning") {

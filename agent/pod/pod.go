@@ -18,7 +18,8 @@ type Desired struct {
 	Blocked bool
 	// Limiter is the state of the Deployment's restart limiter.
 	Limiter Limiter
-	// RunImages means that this node runs containers from images, not only from host programs. A pull must then precede each start.
+	// RunImages means that this node supports container images, not only host programs. An image pull must then precede each
+	// container start.
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
@@ -113,7 +114,7 @@ const (
 // Action is an operation for the caller to execute. The caller must pass the result to Machine.Done. Until then, the Machine does
 // not plan the same action again.
 type Action struct {
-	// Seq identifies the action in Machine.Done.
+	// Seq is the action's sequence number. Machine.Done uses it to identify the action.
 	Seq       int
 	Kind      ActionKind
 	Container string
@@ -136,11 +137,11 @@ type Failure uint8
 const (
 	// None means that the action succeeded.
 	None Failure = iota
-	// CannotStart means that the command cannot be executed. It counts as a terminated instance.
+	// CannotStart means that the container's command cannot be executed. The container is treated as if it had exited with an error.
 	CannotStart
 	// Misconfigured means that something the container needs, such as a volume, is missing or not allowed. The action is retried.
 	Misconfigured
-	// Fenced means that the lease has too little time left. The action is retried shortly.
+	// Fenced means that a fenced pod cannot start, because the node's lease has too little time left. The action is retried shortly.
 	Fenced
 	// Other is any other error. The action is retried.
 	Other
@@ -148,7 +149,7 @@ const (
 	InvalidImage
 	// ImageAbsent means that the node lacks the image and the pull policy is Never.
 	ImageAbsent
-	// Canceled means that Plan.CancelPulls ended the pull.
+	// Canceled means that an image pull was canceled because Plan.CancelPulls was set.
 	Canceled
 )
 
@@ -184,12 +185,14 @@ type Probe struct {
 	Instance  string
 	StartedAt time.Time
 	Running   bool
-	// Started is true once the container counts as started. Liveness and readiness probes then run, and the startup probe stops
-	// (rule 5.2.9).
+	// Started has the same meaning as in a container's status. Once it is true, the startup probe stops, and liveness and
+	// readiness probes run (rule 5.2.9 of docs/probes.md).
 	Started bool
-	// Adopted means that the instance was started before the agent restarted. Its verdict starts as unknown (rule 11.2).
+	// Adopted means that the instance was started before the agent restarted. The probe's verdict then starts as unknown (rule
+	// 11.2 of docs/probes.md).
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if that is no change from the default (success for liveness).
+	// ReportFirst makes the prober report the first verdict for an instance, even if it equals the probe's initial state. For a
+	// liveness probe, the initial state is success.
 	ReportFirst bool
 	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
 	Deferred bool
@@ -214,7 +217,8 @@ type Plan struct {
 	Probes []Probe
 	// Trigger lists the probes that should also run immediately, without waiting for their period.
 	Trigger []Probe
-	// DetailRequests asks for data about ending instances. The caller must answer each one immediately with Machine.AddDetails.
+	// DetailRequests asks for data that explains why containers terminate, such as their last probe attempts. The caller must
+	// answer each request immediately with Machine.AddDetails.
 	DetailRequests []DetailRequest
 	// Recheck is the time at which Decide must be called again, even if nothing has changed. If it is zero, no such call is needed.
 	Recheck time.Time
@@ -226,9 +230,9 @@ type Checkpoint struct {
 	Stopped       bool
 	Fenced        bool
 	FencedSandbox time.Time `json:"FenceOf"`
-	// Evicted is the pod's status message if the node has terminated the pod permanently.
+	// Evicted is set if the node has terminated the pod permanently. It contains the message for the pod's status.
 	Evicted string `json:",omitempty"`
-	// EvictedReason is the status reason of such a terminated pod. It defaults to ReasonEvicted.
+	// EvictedReason is the pod's status reason if Evicted is set. It defaults to ReasonEvicted.
 	EvictedReason string `json:",omitempty"`
 	// MayHaveStarted is set while a container is starting, and stays set if the result of the start is unknown. With
 	// restartPolicy Never, it must be saved to disk before StartContainer runs.
@@ -244,24 +248,25 @@ type ContainerCheckpoint struct {
 	ImageID string `json:",omitempty"`
 	// FailureHint is advice to show the user if the newest instance exits with an error.
 	FailureHint string `json:",omitempty"`
-	// Sandbox is the creation time of the sandbox in which the newest instance was last seen.
+	// Sandbox identifies the sandbox in which the newest instance was last seen. The value is the sandbox's creation time.
 	Sandbox time.Time
 	// Last is the termination state of the previous instance.
 	Last *spec.Terminated
-	// First is the container's restart count when it first starts on this node. It continues the count from earlier nodes.
+	// First is the container's initial restart count on this node. A pod that has moved keeps the count from its previous node.
 	First int32
 	// PostStartDone is the ID of the instance whose postStart hook has finished.
 	PostStartDone string `json:"Hooked,omitempty"`
-	// HookFailed is true if the postStart hook of that instance failed.
+	// HookFailed is true if the postStart hook failed. It applies to the instance named in PostStartDone.
 	HookFailed bool `json:",omitempty"`
 	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only while the restart limiter is on.
 	LivenessKill time.Time `json:",omitzero"`
-	// Recovered is true if the liveness probe has passed since LivenessKill.
+	// Recovered is true if the liveness probe has passed since it last caused the container to be killed.
 	Recovered bool `json:"Lived,omitzero"`
 	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
 	// regardless of that instance's exit code (rule 8.1).
 	MustRestart string `json:"Owed"`
-	// Reset marks the instance that RestartAllContainers last replaced. It is that instance's Attempt plus 1, so that 0 can mean none.
+	// Reset identifies the last instance that was replaced by the action RestartAllContainers. The value is Instance.Attempt + 1,
+	// or 0 if no instance was replaced.
 	Reset int32 `json:",omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
 	CausedReset bool `json:"Resetter,omitempty"`

@@ -247,7 +247,7 @@ func TestProbeKills(t *testing.T) {
 	}
 }
 
-// If the back-off used the wall clock, a clock jump could make a container seem to have run long enough to reset the back-off.
+// The back-off is reset once a container has run long enough. A jump of the wall clock must not count as running time.
 func TestBackoffUsesMonotonicClock(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.now = time.Now()
@@ -259,8 +259,8 @@ func TestBackoffUsesMonotonicClock(t *testing.T) {
 	}
 }
 
-// Unlike in the kubelet, back-off applies to an instance that a probe has just killed. The pending restart survives both the
-// back-off and an agent restart.
+// When a probe kills a container for the second time, the restart waits for the back-off. This differs from the kubelet. The
+// container must still restart afterwards, even if the agent restarts during the back-off.
 func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness), withPolicy(spec.RestartOnFailure)))
 	w.term = 0
@@ -532,7 +532,9 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.exit("web", 143)
-	w.instance("web").Reason = pod.ReasonLeaseExpired // the container got SIGTERM, but a late renewal saved the sandbox
+	// The container got SIGTERM because the lease was about to expire. The lease was then renewed, so the sandbox was not
+	// killed.
+	w.instance("web").Reason = pod.ReasonLeaseExpired
 	w.after(time.Minute)
 	w.m.Reassigned()
 	if w.after(0); w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {

@@ -30,7 +30,7 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 		lastStart := map[string]time.Time{}
 		ids := map[string]string{}
 
-		// observe checks the invariants for everything since its last call.
+		// observe checks that no change since its previous call has violated an invariant.
 		observe := func() {
 			if phase := w.plan.Status.Phase; final != "" && phase != final {
 				t.Fatalf("phase %s after %s", phase, final)

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The restart back-off (rule 8.5) and the minimum grace period (rule 8.3).
+// The restart back-off (rule 8.5 of docs/probes.md) and the minimum grace period (rule 8.3).
 const (
 	BackoffFirst = 10 * time.Second
 	BackoffMax   = 300 * time.Second
@@ -18,19 +18,19 @@ const (
 	MinGrace = 2 * time.Second
 )
 
-// Backoff is a container's restart back-off. Unlike the kubelet's, it survives an agent restart, and it also applies directly
-// after a failed probe has killed the container.
+// Backoff is a container's restart back-off. It differs from the kubelet's back-off in two ways. It survives an agent restart,
+// and it also delays the restart that directly follows a failed probe.
 type Backoff struct {
 	// Delay is the time between an exit and the next start. It is 0 before the first restart.
 	Delay time.Duration
-	// Stamp is when the last restart began. It loses its monotonic reading when it is stored.
+	// Stamp is when the last restart began. After it is loaded from disk, it has only a wall clock reading.
 	Stamp time.Time
-	// Attempt is the container's restart count at the last restart. If that same restart is retried, the back-off does not apply again.
+	// Attempt is the number of the container's last restart. Retrying a restart does not change its number, and needs no new back-off.
 	Attempt int32
 }
 
-// wait returns the remaining back-off before the restart with the given number. The second argument is the exit time of the
-// previous instance.
+// wait returns the remaining back-off before a container may restart. The argument "ended" is when the previous instance exited,
+// and "attempt" is the restart count of the new instance.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -38,8 +38,8 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records that the restart with the given number begins, and computes the next delay. The second argument is the exit time
-// of the previous instance.
+// begin records the start of a container restart, and computes the next delay. Its arguments are the current time, the time at
+// which the container exited, and the restart's number.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start
@@ -56,7 +56,7 @@ func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
 	return cmp.Or(c.RestartPolicy, p.Spec.RestartPolicy, spec.RestartAlways)
 }
 
-// restarts reports whether the container restarts after exiting with exitCode (rule 8.4).
+// restarts reports whether the container restarts after exiting with exitCode (rule 8.4 of docs/probes.md).
 func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	if c.RestartPolicy != "" {
 		for _, r := range c.RestartRules {

@@ -13,7 +13,7 @@ func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 	for name, tt := range map[string]struct {
 		policy spec.RestartPolicy
 		code   int32
-		rows   int // probes left after the exit
+		rows   int // the number of probes that remain after the container exits
 	}{
 		"never, 0":      {spec.RestartNever, 0, 0},
 		"never, 1":      {spec.RestartNever, 1, 0},
@@ -85,7 +85,8 @@ func TestFinalPhaseNeverChanges(t *testing.T) {
 	if w.step(); w.plan.Status.Phase != spec.PhaseFailed {
 		t.Fatalf("phase %s", w.plan.Status.Phase)
 	}
-	deleted := *w.w.Pod // all containers exited with 0, so a deletion would normally give Succeeded
+	// Delete the evicted pod. Its phase must stay Failed, even though all containers exited with 0.
+	deleted := *w.w.Pod
 	deleted.DeleteTime = w.now
 	w.w.Pod = &deleted
 	if w.after(time.Minute); !w.plan.Stopped || w.plan.Status.Phase != spec.PhaseFailed {
@@ -106,7 +107,7 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	}
 }
 
-// Rules 10.4 and 8.2 of docs/probes.md: a sidecar's preStop hook runs only when that sidecar is stopped.
+// Rules 10.4 and 8.2 of docs/probes.md: when a pod is deleted, a sidecar's preStop hook waits until the regular containers have stopped.
 func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), withPreStopOn("side")))
 	w.step()

@@ -105,7 +105,7 @@ func (p *Puller) Run(ctx context.Context) error {
 	return nil
 }
 
-// next returns the image whose check is due first, or nil if there are no images.
+// next returns the image with the earliest due time, or nil if there are no images.
 func (p *Puller) next() *entry {
 	p.mu.Lock()
 	defer p.mu.Unlock()

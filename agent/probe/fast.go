@@ -21,12 +21,12 @@ import (
 )
 
 // This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has
-// no goroutine or timer of its own. The goroutine that calls Begin connects and sends the request. A single poller goroutine,
-// started on demand, finishes all attempts that must wait.
+// no goroutine or timer of its own. The goroutine that calls Begin connects and sends the request. If the socket would block, a
+// shared poller goroutine finishes the attempt. That goroutine starts on demand.
 
 const (
-	// bufferSize is the size of the read buffer. If the response headers and the first MaxOutput bytes of the body do not fit,
-	// net/http finishes the attempt.
+	// bufferSize is the size of the read buffer. The response headers and the first MaxOutput bytes of the body must fit in it.
+	// Otherwise the attempt falls back to net/http.
 	bufferSize = 16 << 10
 	// sweepInterval is how often the poller checks pending attempts for a canceled context.
 	sweepInterval = 50 * time.Millisecond
@@ -48,7 +48,7 @@ const (
 	Finished
 )
 
-// Callback receives the result of a pending attempt.
+// Callback receives the result of a probe attempt for which Begin returned Pending.
 type Callback interface {
 	Done(a Result)
 }
@@ -63,7 +63,7 @@ const (
 	fastPath
 )
 
-// target returns the address to connect to, or false if the request cannot use the fast path.
+// target returns the address to connect to. It returns false if the probe cannot run directly on a non-blocking socket.
 func (q *Request) target() (netip.AddrPort, bool) {
 	if p := q.Probe; q.path == standardPath || p.TCP == nil && (p.HTTP == nil || p.HTTP.Protocol != "") {
 		return netip.AddrPort{}, false
@@ -79,8 +79,8 @@ func (q *Request) target() (netip.AddrPort, bool) {
 	return to, ok && q.path == fastPath
 }
 
-// choosePath decides whether the request can use the fast path. If appendRequest cannot build the HTTP request itself, choosePath
-// stores the encoded request in q.raw.
+// choosePath decides whether the request uses non-blocking sockets (fastPath) or the standard library. For fastPath, it also
+// encodes the HTTP request into q.raw, unless the request is a simple GET.
 func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	if q.Probe.HTTP == nil || isSimpleGet(q.Probe.HTTP, host, to) {
 		return fastPath
@@ -159,7 +159,7 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 	return Result{}, Pending
 }
 
-// attemptFast calls Begin and waits for the result. It returns false if the fast path does not apply.
+// attemptFast runs one attempt on a non-blocking socket and waits for the result. It returns false if the probe cannot run that way.
 func (a *Attempter) attemptFast(ctx context.Context, q *Request) (Result, bool) {
 	done := make(resultChan, 1)
 	switch result, begun := a.Begin(ctx, q, done); begun {
@@ -175,7 +175,7 @@ type resultChan chan Result
 
 func (c resultChan) Done(a Result) { c <- a }
 
-// conn is the state of one attempt on the fast path.
+// conn is the state of one probe attempt that uses a non-blocking socket.
 type conn struct {
 	q        *Request
 	to       netip.AddrPort
@@ -193,14 +193,14 @@ type conn struct {
 	sent       int
 	// read holds the part of the response that has arrived so far.
 	read []byte
-	// err is the socket's read or write error. If net/http takes over the attempt, it is given this error.
+	// err is the socket's read or write error. If the socket is later passed to net/http, this error is passed with it.
 	err error
 	// result is only valid once the attempt has finished.
 	result Result
 
 	// slot is the attempt's index in poller.slots. After poller.add, only the poller goroutine uses it.
 	slot int32
-	// next says what must happen next to the attempt. After poller.add, only the poller goroutine uses it.
+	// next is the attempt's next step. After the call to poller.add, only the poller goroutine uses this field.
 	next stage
 }
 
@@ -223,11 +223,11 @@ func (c *conn) release() {
 	conns.Put(c)
 }
 
-// stage says what must happen next to an attempt on the fast path.
+// stage is the state of a probe attempt that uses raw system calls instead of package net.
 type stage uint8
 
 const (
-	// wait means that the attempt is waiting for the peer.
+	// wait means that the attempt is waiting for the probed server.
 	wait stage = iota
 	// finished means that the result is available.
 	finished
@@ -235,8 +235,8 @@ const (
 	fallBack
 )
 
-// advance starts the attempt if buf is nil, and otherwise continues it. A panic counts as an errored attempt, so a parser bug
-// cannot crash the agent (rule 5.1.5).
+// advance starts the attempt if buf is nil, and otherwise continues it. It turns a panic into an error result, so that a parser
+// bug cannot crash the agent (rule 5.1.5 of docs/probes.md).
 func (c *conn) advance(buf []byte) (next stage) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -287,7 +287,7 @@ func (c *conn) dialFailed(err error) stage {
 	return finished
 }
 
-// getFailed fails the attempt with the same message as a failed GET through net/http.
+// getFailed marks an HTTP attempt as failed. It formats the error message as net/http does.
 func (c *conn) getFailed(err error) stage {
 	why := ""
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -321,7 +321,7 @@ func (c *conn) finishConnect() stage {
 			return c.dialFailed(os.NewSyscallError("connect", syscall.Errno(n)))
 		}
 	}
-	if c.selfConnected() { // a socket can connect to itself only if the port has no listener
+	if c.selfConnected() { // nothing listens on the port, so the socket connected to itself
 		return c.dialFailed(os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
 	c.result = Result{Outcome: spec.OutcomeSuccess, CPU: -1}
@@ -426,7 +426,8 @@ func (c *conn) expire() stage {
 	return c.dialFailed(errTimeout)
 }
 
-// handOver finishes the attempt with net/http. It does not call c.release, because net/http may still access c.read afterwards.
+// handOver lets net/http finish the probe attempt. It does not release c for reuse, because net/http may still use the buffer
+// c.read afterwards.
 func (c *conn) handOver(client *httpClient) {
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
@@ -440,7 +441,7 @@ func (c *conn) handOver(client *httpClient) {
 	c.done.Done(client.handOver(req, file, c.to, c.sent, c.read, c.err))
 }
 
-// poller drives all pending fast-path attempts from one goroutine.
+// poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one goroutine for all of them.
 type poller struct {
 	client *httpClient
 
@@ -568,7 +569,7 @@ func (w *poller) serve() {
 	var swept time.Time
 	for w.armTimer(time.Now(), swept) {
 		n = 0
-		_ = raw.Read(poll) // fails only at the deadline, and the code below then checks for timeouts
+		_ = raw.Read(poll) // an error only means that the read deadline has passed
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
 		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
 			w.ended, swept = w.sweep(now, w.ended), now
@@ -599,8 +600,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the attempts that have epoll events. Attempts that are now finished or need net/http are appended to the given
-// slice, which is returned.
+// step advances the probe attempts that have epoll events. If an attempt finishes or must fall back to net/http, step appends it
+// to the slice "ended". It returns that slice.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -656,7 +657,8 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	return ended
 }
 
-// finish removes the given attempts from the poller. It then delivers the result of each one, or lets net/http complete it.
+// finish removes the given probe attempts from the poller and delivers their results. If the poller could not complete an
+// attempt, net/http continues that attempt.
 func (w *poller) finish(ended []*conn) {
 	if len(ended) == 0 {
 		return

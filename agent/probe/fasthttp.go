@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// This file has the HTTP part of the fast path. It parses only simple responses. For any other response it hands the open
-// connection and the bytes read so far to net/http, so the server still sees a single request.
+// This file runs HTTP probes without net/http, for speed (see fast.go). It parses only simple responses. For any other response,
+// net/http takes over the open connection and the bytes read so far. The server therefore still sees a single request.
 
 // timeout imitates the unexported timeout error of package net.
 type timeout struct{}
@@ -65,7 +65,7 @@ type handover struct {
 	conn *resumedConn
 }
 
-// dialContext returns the connection that was handed over in ctx, if any, and otherwise dials a new one.
+// dialContext dials a new connection, unless ctx carries an open one; see the type handover.
 func (c *httpClient) dialContext(ctx context.Context, network, addr string) (conn net.Conn, err error) {
 	if h, ok := ctx.Value(handoverKey{}).(*handover); ok {
 		h.once.Do(func() { conn = h.conn })
@@ -161,7 +161,7 @@ func (h *resumedConn) LocalAddr() net.Addr {
 
 func (h *resumedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }
 
-// Close unblocks pending reads and writes. The socket itself is closed by conn.handOver.
+// Close unblocks pending reads and writes. It leaves the socket open; the method conn.handOver closes the socket later.
 func (h *resumedConn) Close() error {
 	h.closeOnce.Do(func() { close(h.closed) })
 	return h.file.SetDeadline(time.Unix(1, 0))
@@ -193,8 +193,8 @@ type head struct {
 	length int
 }
 
-// parse parses the status line and headers in b. It returns unsupported at the first unusual line, because net/http may reject
-// that line without waiting for the rest.
+// parse parses the status line and headers in b. At the first unusual line, it returns the state "unsupported", so that net/http
+// takes over. It does not wait for more lines, because net/http may reject the unusual line immediately.
 func (h *head) parse(b []byte) parseState {
 	*h = head{length: -1}
 	for at := 0; ; {
@@ -240,7 +240,7 @@ func (h *head) statusLine(line []byte) bool {
 	return h.status >= 200 && h.status != 204 && (h.status < 300 || h.status >= 400)
 }
 
-// field parses a header line and reports whether the fast path supports it.
+// field parses a header line. It returns false if this parser does not support the line, so that net/http must take over.
 func (h *head) field(line []byte) bool {
 	name, value, ok := bytes.Cut(line, []byte(":"))
 	if !ok || len(name) == 0 || !token(name) || !printable(value) {

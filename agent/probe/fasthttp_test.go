@@ -174,7 +174,7 @@ func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
 	}
 }
 
-// FuzzBothWaysOfAnHTTPAttemptAgree checks that the fast path gives the same outcome and output as net/http.
+// FuzzBothWaysOfAnHTTPAttemptAgree checks that the HTTP client in fasthttp.go gives the same probe outcome and output as net/http.
 func FuzzBothWaysOfAnHTTPAttemptAgree(f *testing.F) {
 	for i, result := range responses {
 		f.Add(result, []byte{byte(i), 3, 200}, uint8(i))
@@ -310,7 +310,7 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// BenchmarkHTTP compares the cost of one attempt on the fast and the standard path.
+// BenchmarkHTTP compares the cost of one attempt with muster's own HTTP client ("quick") and with net/http ("exact").
 func BenchmarkHTTP(b *testing.B) {
 	port := rawServer(b, responses[0], nil, hangs)
 	for _, way := range []string{"quick", "exact"} {

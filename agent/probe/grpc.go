@@ -72,7 +72,7 @@ func connected(ctx context.Context, conn *grpc.ClientConn) bool {
 		at := conn.GetState()
 		switch {
 		case at == connectivity.Ready, at == connectivity.Idle && begun:
-			// A return to Idle means that the connection was established and then closed. The RPC will report the reason.
+			// If the state is Idle again, the connection was established and then closed. The RPC will report why it was closed.
 			return true
 		case at == connectivity.TransientFailure, at == connectivity.Shutdown:
 			return false

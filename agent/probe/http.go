@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxRequests limits the requests of one attempt, including redirects (rule 3.3.6).
+// maxRequests limits the HTTP requests of one attempt, including redirects (probe rule 3.3.6).
 const maxRequests = 10
 
 // maxHeader limits the size of the response headers, in bytes.
@@ -28,14 +28,14 @@ const tlsSessions = 1024
 // httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
 type httpClient struct {
 	client *http.Client
-	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4).
+	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/probes.md).
 	h2c    *http.Client
 	dialer *net.Dialer
 }
 
 func newHTTPClient(d *net.Dialer) *httpClient {
 	c := &httpClient{dialer: d}
-	// Resuming TLS sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
+	// Resuming TLS sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3 of docs/probes.md).
 	cfg := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
 	c.client = &http.Client{
 		Transport: &http.Transport{
@@ -74,7 +74,7 @@ func checkRedirect(req *http.Request, via []*http.Request) error {
 	return nil
 }
 
-// target returns the URL to probe (rule 3.3.1).
+// target returns the URL to probe (rule 3.3.1 of docs/probes.md).
 func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	u, err := url.Parse(a.Path)
 	if err != nil {
@@ -87,7 +87,7 @@ func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	return u
 }
 
-// setHeaders adds the configured headers and the defaults for User-Agent and Accept (rule 3.3.2).
+// setHeaders adds the configured headers and the defaults for User-Agent and Accept (probe rule 3.3.2).
 func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	hostSet := false
 	for _, h := range given {

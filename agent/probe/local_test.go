@@ -46,7 +46,8 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...)) // expires if Exec waits for the background "sleep 30"
+			// The attempt times out if Exec wrongly waits for the background "sleep 30".
+			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...))
 			if got.Outcome != tc.want || got.Output != tc.output {
 				t.Errorf("got %v %.200q, want %v %.200q", got.Outcome, got.Output, tc.want, tc.output)
 			}

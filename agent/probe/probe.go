@@ -47,7 +47,7 @@ type Request struct {
 
 // Result is the result of one attempt.
 type Result struct {
-	// Outcome is never OutcomeInconclusive, because only the prober can detect a stalled agent.
+	// Outcome is never OutcomeInconclusive here. Package prober decides later whether a timeout was inconclusive.
 	Outcome spec.Outcome
 	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
@@ -110,7 +110,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	return a.health(ctx, net.JoinHostPort(host, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
 }
 
-// hostOf returns the host from the probe spec, which defaults to the pod's address (rule 3.1.2).
+// hostOf returns the host from the probe spec, or the pod's address if that host is empty (rule 3.1.2 of docs/probes.md).
 func hostOf(given, pod string) string { return cmp.Or(given, pod) }
 
 // endpoint returns the host and port of an HTTP, TCP or gRPC probe.
@@ -130,7 +130,7 @@ func (q *Request) endpoint() (host string, port int, err error) {
 	return hostOf(host, q.Address), port, err
 }
 
-// resolvePort returns the number of a numeric or named port (rule 3.1.3).
+// resolvePort returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).
 func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	n := int(p.Number)
 	if p.Name != "" {
@@ -146,7 +146,7 @@ func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	return n, nil
 }
 
-// execute runs an exec probe (rule 3.2).
+// execute runs an exec probe (rule 3.2 of docs/probes.md).
 func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	command := q.Probe.Exec.Command
 	res, err := a.exec.Exec(ctx, q.Instance, container.ExecConfig{Argv: command, Timeout: q.Probe.Timeout, OutputLimit: MaxOutput})
@@ -164,7 +164,7 @@ func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	return result
 }
 
-// connect runs a TCP probe by opening and closing a connection (rule 3.4).
+// connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/probes.md).
 func (a *Attempter) connect(ctx context.Context, address string) Result {
 	conn, err := a.dial.DialContext(ctx, "tcp", address)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the system calls of the fast path. None of them blocks, so they use RawSyscall and bypass Go's scheduler. A
-// normal system call would wake an extra runtime thread each time the agent has been idle.
+// This file has the system calls for probes that use non-blocking sockets. The calls never block, so they use RawSyscall and
+// bypass Go's scheduler. A normal system call would wake an extra runtime thread each time the agent has been idle.
 
 // connect starts a non-blocking connect.
 func connect(fd int, to netip.AddrPort) error {

@@ -93,8 +93,8 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 			}
 		}
 	}
-	// Config.Attempt is used only if Config.Begin errored or did not support the probe. An attempt that ends after shutdown is
-	// not reported.
+	// The prober falls back to Config.Attempt only if Config.Begin reports an error or does not support the probe. The attempt on
+	// the address "never" ends after shutdown, so it must not be reported.
 	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) ||
 		len(b.asked) != 2 || len(attempts["never"]) != 0 {
 		t.Errorf("attempted %v, never attempted %v", b.asked, attempts["never"])

@@ -11,8 +11,8 @@ import (
 const (
 	// An attempt counts as late if its start is delayed by more than period/lateDivisor and also by more than minLate.
 	lateDivisor, minLate = 10, 500 * time.Millisecond
-	// Attempts are counted in windows of length overloadWindow. Overload begins if at least 1% of a window's attempts were late,
-	// and their number is at least minLateAttempts. Overload ends after a window without late attempts.
+	// Attempts are counted in windows of length overloadWindow. Overload begins if a window has at least minLateAttempts late
+	// attempts, and they are at least 1% of all its attempts. Overload ends after a window without late attempts.
 	overloadWindow  = 10 * time.Second
 	minLateAttempts = 3
 )
@@ -25,7 +25,7 @@ type overload struct {
 	maxLag        time.Duration
 	// active is set during overload.
 	active bool
-	// unread has the counts since the read method was last called.
+	// unread counts the started and the late attempts since the last call of overload.read.
 	unread spec.ProbeLateness
 }
 

@@ -28,20 +28,19 @@ import (
 const (
 	// FineSlot is the finest precision with which probes are scheduled. Every result of SlotWidth is a multiple of it.
 	FineSlot = 5 * time.Millisecond
-	// MaxSlot is the coarsest precision with which probes are scheduled. It applies to long periods; see SlotWidth.
+	// MaxSlot is the longest delay that the prober adds to an attempt so that several probes share one wake-up. See SlotWidth.
 	MaxSlot = 100 * time.Millisecond
 	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the waiting time is reported as
 	// their lag.
 	MaxInFlight = 256
-	// maxAttempts is the maximum number of attempts each time a probe is due. An attempt is only repeated if its outcome was
-	// "errored" (rule 4.1).
+	// maxAttempts limits the attempts in one run of a probe. The prober retries only after the outcome "errored" (rule 4.1).
 	maxAttempts = 3
 	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
 )
 
 // SlotWidth returns the scheduling precision for a probe with the given period. An attempt starts late by at most this duration,
-// unless the agent is short of CPU. Wider slots save CPU, because more probes share one wake-up.
+// unless the agent is short of CPU. A longer duration saves CPU, because more probes share one wake-up.
 func SlotWidth(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
@@ -67,13 +66,15 @@ type Target struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst makes the prober report an instance's first verdict, even if that is no change from the default (success for liveness).
+	// ReportFirst makes the prober always report an instance's first verdict. Otherwise, the first success of a liveness probe is
+	// not reported, because success is the default.
 	ReportFirst bool
 	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
 	Deferred bool
 }
 
-// Report is the result of an attempt that may affect the pod, for example by causing an event or a restart.
+// Report is the result of an attempt. The prober reports only results that may affect the pod, for example by causing an event or
+// a restart.
 type Report struct {
 	ID       spec.ProbeID
 	Instance container.ContainerID
@@ -90,13 +91,13 @@ type Config struct {
 	Attempt func(ctx context.Context, q *probe.Request) probe.Result
 	// Begin starts an attempt without blocking; see probe.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
-	// Report is called after an attempt if the outcome is not OutcomeSuccess, the verdict has changed, or the previous attempt
-	// errored. With Target.ReportFirst, it is also called for an instance's first verdict.
+	// Report is called after an attempt that did not give OutcomeSuccess, changed the verdict, or followed an errored attempt. If
+	// Target.ReportFirst is set, Report is also called for the first verdict of each container instance.
 	Report func(Report)
 	// Result is called each time a probe has run. If the probe was retried, Result receives only the last attempt.
 	Result func(spec.ProbeID, spec.Attempt)
-	// Last returns the latest attempt that was passed to the Result callback for this probe, or nil. The prober uses it to fill
-	// in ProbeState.Last. It may be nil.
+	// Last is an optional callback that supplies ProbeState.Last. It returns the probe's latest attempt that was passed to
+	// Result, or nil if there is none.
 	Last func(spec.ProbeID) *spec.Attempt
 	// StateChanged is called when a probe's verdict, error state or instance changes.
 	StateChanged func(spec.ProbeState)
@@ -130,9 +131,9 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the exact time for which the attempt was planned. The next period is counted from it.
+	// at is the planned time of the attempt, before rounding. Later attempts are planned at whole periods after this time.
 	at moment
-	// due is when the attempt will really start, rounded up to a multiple of SlotWidth.
+	// due is when the attempt will start. It is the planned time, rounded up to a multiple of SlotWidth.
 	due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
@@ -144,8 +145,8 @@ type entry struct {
 	reportFirst  bool
 	queued       bool
 	running      bool
-	// again is true if the probe must run once more as soon as it finishes. That happens if it is triggered, or the instance
-	// changes, while it is running.
+	// again means that another attempt must start as soon as the current one ends. It is set if the probe is triggered during an
+	// attempt, or if the container's instance changes during an attempt.
 	again   bool
 	removed bool
 }
@@ -167,7 +168,7 @@ type Prober struct {
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
 	wheel   wheel
-	// free holds up to MaxInFlight finished values of type run, for reuse.
+	// free is a pool of structs to reuse for later probe executions. It holds at most MaxInFlight of them.
 	free     []*run
 	overload overload
 }
@@ -190,8 +191,8 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase returns the delay from the given time until the probe's preferred point in its period (see phaseOf). The delay is
-// less than one period.
+// untilPhase returns the delay from the given time until the probe's next preferred start time. That time comes once per period,
+// at a fixed offset (see phaseOf). The delay is less than one period.
 func (w *entry) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
@@ -252,7 +253,8 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	}
 }
 
-// Trigger runs a probe immediately and restarts its period (rule 5.5). It does nothing if the probe is not allowed to run now.
+// Trigger runs a probe immediately and restarts its period (rule 5.5 of docs/probes.md). It does nothing if the probe is not
+// allowed to run now.
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -341,7 +343,7 @@ func (p *Prober) Run(ctx context.Context) error {
 		case <-timer.C:
 		case <-p.wake:
 		case free <- struct{}{}:
-			<-p.slots // undo the send; it only waited until fewer than MaxInFlight attempts were running
+			<-p.slots // release the semaphore again; this case only waits for a free slot
 		}
 	}
 }
@@ -407,7 +409,7 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	return r, true
 }
 
-// run is one execution of a probe, consisting of up to maxAttempts attempts.
+// run is one scheduled attempt of a probe, together with its retries. It makes at most maxAttempts attempts in total.
 type run struct {
 	p       *Prober
 	ctx     context.Context
@@ -427,7 +429,7 @@ func (r *run) watch() {
 	}
 }
 
-// lateness stops the measurement that run.watch started. It returns the total time for which the agent process was stalled.
+// lateness returns how long the agent process was stalled during the attempt, and stops measuring.
 func (r *run) lateness() time.Duration {
 	if r.p.cfg.Late != nil {
 		return r.p.cfg.Late(r.began)
@@ -455,8 +457,8 @@ func (p *Prober) dispatch(r *run) {
 	}
 }
 
-// work is a worker goroutine. It executes r, and then takes more work from p.runs until the context ends. MaxInFlight limits the
-// number of workers.
+// work is a worker goroutine. It runs the given probe, and then the probes from p.runs until the context ends. MaxInFlight limits
+// the number of workers.
 func (p *Prober) work(r *run) {
 	for ctx := r.ctx; ; {
 		r.runAttempts()
@@ -513,7 +515,8 @@ func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	p.scheduleNext(w, w.due.add(r.lag))
 }
 
-// attempt runs one attempt. A panic counts as an errored attempt, so a bug in a handler cannot crash the agent (rule 5.1.5).
+// attempt executes a probe once. It turns a panic into OutcomeErrored, so a bug in a probe handler cannot crash the agent (rule
+// 5.1.5 of docs/probes.md).
 func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Result) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -583,10 +586,10 @@ func resultOf(o spec.Outcome) spec.Result {
 
 // scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped,
 // so that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule
-// 5.1.3).
+// 5.1.3 of docs/probes.md).
 //
-// Pods that start together should not always be probed together. Each probe therefore has a preferred point in its period (see
-// phaseOf). Until the probe runs at that point, each success delays the next attempt by up to a tenth of the period.
+// Pods that start together should not always be probed together. Each probe therefore moves gradually to its own offset within
+// the period (see phaseOf). Until it gets there, each success delays the next attempt by up to a tenth of the period.
 func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// recorder is a prober that records its callbacks.
+// recorder wraps a Prober and records what the Prober passes to its callbacks.
 type recorder struct {
 	*Prober
 	mu       sync.Mutex

@@ -46,8 +46,8 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: the metrics count an attempt and its retries only once. They count nothing if
-// the last retry also errored.
+// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: in the metrics, an attempt and its retries count as one result. If all of them
+// end with OutcomeErrored, no result is counted.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
@@ -69,7 +69,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	}
 }
 
-// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/probes.md, as they apply to triggered attempts.
+// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/probes.md, for attempts that Prober.Trigger requests.
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Target{}, Target{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {

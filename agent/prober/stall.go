@@ -8,8 +8,8 @@ import (
 // An attempt that times out while the agent is starved of CPU proves nothing about the container, so it counts as inconclusive.
 // The stall monitor detects starvation by measuring how late its own timer fires.
 const (
-	// watchAfter is how long an attempt runs before stallMonitor starts to watch it. A quarter of the probe's timeout is used if
-	// that is shorter. Most attempts finish sooner, and so never wake stallMonitor.
+	// watchAfter is how long an attempt runs before stallMonitor starts to measure stalls. This delay is capped at a quarter of
+	// the probe's timeout. Most attempts finish sooner, and so never wake stallMonitor.
 	watchAfter = 30 * time.Millisecond
 	// tickInterval is the period of stallMonitor's timer.
 	tickInterval = 20 * time.Millisecond
@@ -22,7 +22,8 @@ const (
 	inconclusiveRetry = time.Second
 )
 
-// stallMonitor measures how long this process is stalled. It only ticks while attempts are being watched. The zero value is ready to use.
+// stallMonitor measures how long this process is stalled. Its timer runs only while a probe attempt needs this measurement. The
+// zero value is ready to use.
 type stallMonitor struct {
 	mu       sync.Mutex
 	watching int
@@ -39,16 +40,16 @@ type watch struct {
 
 	// The following fields are guarded by m.mu.
 	begun  time.Time
-	after  time.Duration // how long the attempt runs before m begins to watch it
+	after  time.Duration // delay from the start of the attempt until stalls are measured
 	joined bool
 	done   bool
-	// before is the value of m.sum when m began to watch this attempt.
+	// before is the total stall time (m.sum) when the monitor began to watch this attempt.
 	before time.Duration
-	// own is how late the timer of this watch fired.
+	// own is the stall time that this watch measured itself: the delay with which its timer fired.
 	own time.Duration
 }
 
-// begin starts watching an attempt that has the given timeout.
+// begin starts watching for CPU starvation of the agent during one probe attempt. The argument is the probe's timeout.
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
@@ -65,7 +66,8 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w.done || w.joined { // w is reused, so a late timer from the previous attempt may have called join already
+	// A late timer from the previous attempt may have called this method already, because attempts reuse w.
+	if w.done || w.joined {
 		return
 	}
 	now := time.Now()
@@ -80,8 +82,8 @@ func (w *watch) join() {
 	}
 }
 
-// tick runs when the monitor's timer fires. It adds the timer's delay to m.sum, and restarts the timer if any attempt is still
-// being watched.
+// tick is called by a timer. If the call is late, the process was stalled, so tick adds the delay to m.sum. It schedules the next
+// call only if some probe attempt still needs this measurement.
 func (m *stallMonitor) tick() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,7 +117,7 @@ func (w *watch) end() time.Duration {
 	w.done = true
 	now := time.Now()
 	if !w.joined {
-		// The timer that calls w.join has not fired. If it is overdue, the delay counts as a stall.
+		// w.timer has not fired yet. If it should have fired by now, the delay counts as a stall of the agent.
 		if own := now.Sub(w.begun) - w.after; own > minDelay {
 			return own
 		}
@@ -125,13 +127,13 @@ func (w *watch) end() time.Duration {
 	return w.own + max(0, m.sum+m.overdueLocked(now)-w.before)
 }
 
-// significantStall reports whether a stall was long enough to explain a timeout.
+// significantStall reports whether the agent was stalled for long enough to explain a probe timeout.
 func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }
 
-// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. Failures are
-// ignored for at most failureThreshold periods. Detecting a hung container therefore takes at most twice the normal time.
+// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. Such attempts
+// are ignored for at most FailureThreshold × Period. Detecting a hung container therefore takes at most twice the normal time.
 func (w *entry) inconclusive(took, lateness time.Duration, now moment) bool {
 	cfg := w.request.Probe
 	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {

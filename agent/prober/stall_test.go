@@ -55,8 +55,8 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 			if r.Verdict != spec.ResultFailure {
 				continue
 			}
-			// The limit counts from when the container hung, but this test measures from the first failed attempt. That can be a
-			// whole period later, so subtract one period.
+			// Detection may take about twice the normal time, counted from when the container hung. This test counts from the
+			// first failed attempt, which can be a whole period later. So subtract one period.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || inconclusiveCount == 0 {
 				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v",
 					c.period, c.threshold, at[i], inconclusiveCount, most)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// wheel groups waiting probes by the time slot in which they are due. A rescheduled probe also stays in its old slot, so the
-// caller of the take method must check entry.due.
+// wheel groups waiting probes by the time slot in which they are due. A rescheduled probe is not removed from its old slot. The
+// take method may therefore return probes that are not due, so its caller must check entry.due.
 type wheel struct {
 	slots map[moment][]*entry
 	times times

@@ -38,7 +38,8 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the status of a container. If this node has several epochs of the pod, it uses the highest.
+// containerStatus returns the status of a container. If this node has several instances of the pod, it uses the one with the
+// highest epoch.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,8 +69,8 @@ func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Inter
 	return r.deps.Runtime.Interact(ctx, container.ContainerID(c.ID), cmd)
 }
 
-// Logs writes the log of a container's current or previous instance to w. If there is no log, it returns ErrNotFound,
-// ErrNotStarted, or container.ErrNotRunning with the reason why the container cannot start.
+// Logs writes the log of a container's current or previous instance to w. If there is no log, the error wraps ErrNotFound,
+// ErrNotStarted or container.ErrNotRunning. In the last case, the message says why the container cannot start.
 func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
 	c, err := r.containerStatus(uid, name)
 	if err != nil {

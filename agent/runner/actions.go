@@ -153,8 +153,8 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
-	// Call withStartSlot only after Lease.Slot, which may wait for a renewal. Otherwise a waiting pod would count against
-	// maxStarts and delay other pods.
+	// Keep this after the call of Lease.Slot, which may wait for a lease renewal. A pod that waits there must not count against
+	// the limit on concurrent starts, or it would delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
@@ -236,7 +236,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	return ""
 }
 
-// start starts a new instance of a container. It also returns advice to show the user if the instance later fails, or "".
+// start starts a new instance of a container. If hint is not empty, show it to the user when the instance fails.
 func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]

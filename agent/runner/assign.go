@@ -18,7 +18,7 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session < r.session {
 		return
 	}
-	if set.Session > r.session { // a new session has begun, so there is no need to reconnect; see Reopen
+	if set.Session > r.session { // this session is new, so cancel any pending request to reconnect
 		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
@@ -30,7 +30,8 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			// Stop older epochs of this pod. SpareOthers must not keep an older pod with the same name running either.
+			// Stop older epochs of this pod. If SpareOthers is set, also stop older pods with the same name. They would otherwise
+			// keep running and block this pod.
 			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true
@@ -75,21 +76,22 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 			"pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "max", container.MaxContainers)
 		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():
-		// Do not rerun a finished pod. Track it only if the coordinator wants it stopped, and so expects a final status.
+		// Ignore a finished pod, so that it does not run again. A pod that is being stopped or deleted is not ignored, because
+		// the coordinator waits for its final status.
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
 		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "max", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// Once Runtime.List has returned a complete list, r.pods covers every sandbox, so this new pod has none. Until then, wait
-		// for the next list to find out.
+		// If r.complete is true, all sandboxes are already in r.pods, so this new pod has no sandbox. Otherwise, the next
+		// Runtime.List call shows whether the pod has a sandbox.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
-			wake.Notify(r.listNow) // ask for a new Runtime.List call; one in progress may miss the pod
+			wake.Notify(r.listNow) // request a new Runtime.List call, because a call that has already started may miss the pod
 		}
 	}
-	if pe.machine == nil { // a new pod, or one of which only the sandbox was known
+	if pe.machine == nil { // the pod is new, or the agent has so far seen only its sandbox
 		pe.class, pe.restarts, pe.failover = a.Class, a.Restarts, a.Failover
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
 		if a.MayHaveStarted {
@@ -106,11 +108,11 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		pe.fenced = false
 	}
 	if pe.stopped {
-		r.queueStatusLocked(pe) // a stopped pod never restarts, so report its status again
+		r.queueStatusLocked(pe) // the pod will not start again, so remind the coordinator that it has stopped
 	}
 	return pe
 }
 
-// Reopen returns a channel that is notified when the agent should reconnect to the coordinator. That is needed after a pod's
-// lease has expired, because the pod may start again only when a new session assigns it.
+// Reopen returns a channel that is notified when the agent should open a new session. This happens when a fenced pod was killed
+// because the lease expired. Such a pod may start again only after a new session assigns it.
 func (r *Runner) Reopen() <-chan struct{} { return r.reopen }

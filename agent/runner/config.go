@@ -29,8 +29,8 @@ const (
 	// retryInterval is the pause before retrying a failed write of a state file. It is also how often a waiting pod checks
 	// whether its earlier instance has stopped.
 	retryInterval = time.Second
-	// resyncInterval is the minimum time between runs of a pod's state machine if nothing has changed. It is checked after each
-	// Runtime.List call.
+	// resyncInterval is how long the state machine of an unchanged pod stays idle. After that, it runs when the next Runtime.List
+	// call returns.
 	resyncInterval = 4 * time.Second
 	// minRecheck is the minimum delay before a timer runs a pod's state machine again. It prevents busy loops.
 	minRecheck = 10 * time.Millisecond
@@ -43,7 +43,7 @@ const (
 	callTimeout = 30 * time.Second
 	// maxStarts is the maximum number of sandboxes and containers that start at the same time.
 	maxStarts = 16
-	// slowStart is the time after which a start no longer counts against maxStarts, so that it cannot block other starts.
+	// slowStart is how long a starting sandbox or container counts toward maxStarts. Slow ones therefore cannot block the others.
 	slowStart = 2 * time.Second
 	// maxWriters limits concurrent writes of state files.
 	maxWriters = 8
@@ -83,8 +83,8 @@ type Config struct {
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// RefuseImages, if not empty, makes every container that specifies an image fail to start. It is the reason shown to users.
-	// Such pods can be here if they were bound before the agent restarted with this setting.
+	// RefuseImages is the reason, shown to users, why this node refuses images. If it is set, containers that specify an image
+	// fail to start. The node may still have pods with such containers from before this setting was enabled.
 	RefuseImages string
 	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
 	Isolation string
@@ -125,8 +125,8 @@ type Deps struct {
 	// ProbeUsage returns the total CPU time that a probe has used, and the number of attempts that were measured. It is required
 	// if ProbeCPUWarning is set, and must not block or call the runner.
 	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)
-	// Attempts returns a probe's last n attempts, oldest first. They are saved to explain why the probe killed a container. It is
-	// optional, and must not block or call the Runner.
+	// Attempts returns a probe's last n attempts, oldest first. The Runner saves them to explain why the probe killed a
+	// container. The function is optional, and must not block or call the Runner.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	// Memory returns a container's last measured memory use, or 0 if that is unknown. It is optional, and must not block or call the runner.
 	Memory func(uid, container string) (memory int64, at time.Time)
@@ -193,8 +193,8 @@ type Assignments struct {
 	Session int64
 	// Full means that Assigned lists all of the node's pods, so any other pods must stop.
 	Full bool
-	// SpareOthers lets pods keep running even if a Full list omits them. It does not apply to fenced pods. The omitted pods stop
-	// when assignments arrive without this flag.
+	// SpareOthers keeps pods running that are not in Assigned, even if Full is set. It does not apply to fenced pods. The
+	// unlisted pods stop when later assignments arrive without SpareOthers.
 	SpareOthers bool
 	Assigned    []Assignment
 	Removed     []container.PodRef

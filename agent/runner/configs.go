@@ -138,7 +138,8 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
 	}
-	// The divisor is in thousandths of a byte. Convert it to bytes if possible, because multiplying the amount by 1000 could overflow.
+	// The divisor is in thousandths of a byte, but the amount is in bytes. Prefer to divide the divisor by 1000, because
+	// multiplying the amount could overflow.
 	if divisor%1000 == 0 {
 		divisor /= 1000
 		return (amount + divisor - 1) / divisor, nil

@@ -24,8 +24,9 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	if sc.Image != "" && r.cfg.RefuseImages != "" {
 		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
 	}
-	// Check the privileges again, because the agent's settings may have changed since the sandbox was created. For example, if
-	// the agent no longer runs images, a pod that was root inside its image would now be root on the host.
+	// Check the privileges again, because the agent's settings may have changed since the sandbox was created. For example, the
+	// agent may now run commands directly on the host instead of inside images. A container that runs as root would then be root
+	// on the host.
 	if err := r.refusePrivileges(p); err != nil {
 		return cfg, nil, err
 	}
@@ -279,8 +280,10 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 }
 
 // LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the base
-// environment, and uses the callback to resolve each fieldRef. It omits reserved variables and unresolved fieldRefs, and returns
-// their names as the second result. Variables with any other valueFrom are set to "".
+// environment. The callback resolves each fieldRef. Any other valueFrom gives an empty value.
+//
+// A variable is omitted if its fieldRef cannot be resolved, or if muster reserves its name, such as MUSTER_EPOCH. The second
+// result lists the omitted variables.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

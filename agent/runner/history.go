@@ -12,17 +12,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Limits for the details in a container's history.
+// Limits for the probe attempts and log lines that explain why a container ended.
 const (
-	// keptAttempts is how many of a probe's recent attempts are searched for those that caused a container to be killed.
+	// keptAttempts is the number of recent probe attempts that are examined to explain why a container was killed.
 	keptAttempts = 32
 	// logLines and logBytes limit the log excerpt.
 	logLines = 5
 	logBytes = 4 << 10
 )
 
-// addDetailsLocked gives the pod's state machine the probe attempts or memory use that it needs to explain why an instance ended.
-// It then saves the pod's state.
+// addDetailsLocked looks up details that explain why a container ended: its recent probe attempts or its memory use. It passes
+// them to the pod's state machine, and then saves the pod's state.
 func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {

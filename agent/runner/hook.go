@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels any hook that the instance is still
-// running. That can be the postStart hook, or the preStop hook of an earlier stop with a longer grace period.
+// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels any postStart or preStop hook that the
+// instance is still running. A preStop hook can be running if the grace period was shortened during termination.
 func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if end := pe.hooks[a.ID]; end != nil {
 		end()

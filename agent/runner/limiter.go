@@ -10,13 +10,13 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// limiterState is the agent's side of the restart limiter for one pod. It holds the coordinator's decision whether the pod may
-// restart, and what the agent last reported about the pod's restarts.
+// limiterState is what the agent knows about the restart limiter for one pod. It records whether the coordinator allows the pod
+// to restart. It also keeps the agent's last report to the coordinator.
 type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// releasedAt is when the agent allowed this pod one restart, because no coordinator was connected to decide. It is zero if
-	// that has not happened, or if the pod has restarted since.
+	// releasedAt is when the agent allowed this pod to restart once, because no coordinator was connected. It is zero if the pod
+	// has no such permission, or has already used it.
 	releasedAt time.Time
 	// sent is the last report that was sent to the coordinator. It is valid only if everSent is true.
 	sent spec.RestartReport
@@ -27,8 +27,8 @@ type limiterState struct {
 	savedRestart time.Time
 }
 
-// limiterRecord is the persisted part of limiterState. It keeps the limiter on if the agent restarts without a coordinator. The
-// permission to restart is deliberately not persisted.
+// limiterRecord is the part of limiterState that is saved to disk. It keeps the restart limiter enabled if the agent restarts
+// while the coordinator is unreachable. A pod's permission to restart is deliberately not saved.
 type limiterRecord struct {
 	ReleaseAfter time.Duration
 }
@@ -88,8 +88,8 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected records that the session has ended. A pod that had the coordinator's permission to restart keeps it. Until the
-// next session, the Runner itself allows deferred restarts, at a slow rate.
+// Disconnected records that the session has ended. Pods that the restart limiter has allowed to restart may still do so. Until
+// the next session, the Runner allows deferred restarts without the coordinator, at a slow rate.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -136,7 +136,8 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 	}
 }
 
-// syncLimiterLocked saves a new liveness restart of the pod to disk. It also wakes NextRestarts if there is anything new to report.
+// syncLimiterLocked saves the pod's state to disk if a liveness probe has caused a new restart. If there is anything new to
+// report to the coordinator, it wakes the caller of NextRestarts.
 func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	if !pe.limiter.on {
 		return
@@ -145,7 +146,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		pe.limiter.savedRestart = s.Last
 		r.saveLocked(pe)
 		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
-			pe.limiter.releasedAt = time.Time{} // the agent's permission for one restart has been used
+			pe.limiter.releasedAt = time.Time{} // the pod has used the one restart that the agent allowed without a coordinator
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
@@ -153,8 +154,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport returns what the coordinator's restart limiter needs to know about the pod, and the time of the pod's last
-// liveness restart. The third result is true if either has changed since it was last sent. The report's Ago field is not set.
+// restartReport builds the pod's report for the restart limiter, but leaves the field Ago unset. It also returns the time of the
+// last liveness restart. The third result is true if the report or that time has not been sent to the coordinator yet.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -164,9 +165,9 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts returns the next reports to send to the coordinator's restart limiter. It waits until some pods' reports have
-// changed, and returns only those. With all=true, it immediately returns the reports of all pods that use the limiter. It fails
-// only when ctx ends.
+// NextRestarts waits until the RestartReport of any pod changes, and returns the changed reports. The caller sends them to the
+// coordinator's restart limiter. With all=true, NextRestarts immediately returns a report for every pod that uses the limiter. It
+// fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

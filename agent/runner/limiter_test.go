@@ -138,7 +138,7 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 		starts(5, "no second pod is released")
 		b.settle(time.Minute)
 		starts(6, "the next is released 10 minutes later")
-		// The disconnected agent let pod "b" restart only once. If the pod fails again, its restart is deferred.
+		// While disconnected, the agent allowed one restart of pod "b". If the pod fails again, the next restart is deferred.
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")

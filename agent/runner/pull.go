@@ -130,8 +130,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. It also records
-// the 1st, 4th, 16th (and so on) update as an event. More would exceed the rate limit for a pod's events.
+// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. A pod's events
+// are rate-limited, so only updates 1, 4, 16 and so on are also recorded as events.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {

@@ -66,7 +66,7 @@ func (s *imageStore) Pull(ctx context.Context, ref string, auth []container.Dock
 	return testImage("pulled"), nil
 }
 
-// withImages runs f in a synctest bubble with a node that runs images. f must call the fixture's start or run method.
+// withImages runs f in a synctest bubble, with a fixture that has a fake image store. f must call fixture.start or fixture.run.
 func withImages(t *testing.T, f func(*testing.T, *fixture, *imageStore)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

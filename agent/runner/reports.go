@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Reports is a queue that passes probe reports from the prober to the Runner. It has its own lock, because the Runner calls the
-// prober while holding Runner.mu. Using that lock here could deadlock.
+// Reports is a queue that passes probe reports from the prober to the Runner. It has its own lock. Using Runner.mu could
+// deadlock, because the Runner holds Runner.mu while it calls the prober.
 type Reports struct {
 	added chan struct{}
 

@@ -48,7 +48,8 @@ type Runner struct {
 	statusQueue []*podEntry
 	// disconnectedAt is when the last session ended, or when the agent started. It is zero while connected.
 	disconnectedAt time.Time
-	// releasedAt records, by Deployment UID, when the Runner last allowed a deferred restart without a coordinator.
+	// releasedAt is when the Runner last allowed a deferred restart on its own, because no coordinator was connected. The key is
+	// the Deployment's UID.
 	releasedAt map[string]time.Time
 }
 
@@ -69,16 +70,17 @@ type podEntry struct {
 	spared bool
 
 	seen pod.Observed
-	// minListing is the number of the first Runtime.List call that is sure to show the effect of the pod's last action. The
-	// results of earlier calls are ignored for this pod.
+	// minListing is the sequence number of the oldest Runtime.List call whose result is valid for this pod. Older calls may not
+	// show the effect of the Runner's last action on the pod.
 	minListing uint64
-	// stale means that the seen field may be outdated. No actions are planned until Runtime.List has refreshed it.
+	// stale means that the pod's observed state (podEntry.seen) may be outdated. No actions are planned for the pod until
+	// Runtime.List has refreshed that state.
 	stale bool
 
 	status spec.PodStatus
 	// stopped means that the pod has stopped permanently.
 	stopped bool
-	// durable means that the state file records the pod as stopped. Only then may the coordinator be told.
+	// durable means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
 	durable bool
 	// fenced means that the pod was killed because its lease expired.
 	fenced bool
@@ -291,7 +293,8 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
-		// Skip unchanged pods most of the time. This loop runs whenever any pod changes, and there may be hundreds of pods.
+		// Sync an unchanged pod at most once per resyncInterval. This loop runs whenever any pod changes, and there may be
+		// hundreds of pods.
 		if changed || pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval {
 			r.syncLocked(pe)
 		}
@@ -312,7 +315,8 @@ func (r *Runner) SetHostIP(ip string) {
 
 func (r *Runner) hostIP() string { return *r.host.Load() }
 
-// observed converts a pod from the runtime into the input of the pod's state machine. p is nil if the sandbox does not exist.
+// observed converts p, the container runtime's view of a pod, into input for the pod's state machine. p is nil if the sandbox
+// does not exist.
 func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 	if p == nil {
 		return pod.Observed{Known: true}
@@ -337,8 +341,8 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether pe must stop before the given pod can start. That is the case if pe has a lower epoch, and both have
-// the same UID or name.
+// precedes reports whether this pod must stop before the given pod can start. Of two pods with the same UID or name, the one with
+// the lower epoch must stop first.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
@@ -513,7 +517,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	}
 }
 
-// releaseLocked frees a pod's IP address and the slot that holds its lease deadline. The pod must have no processes left.
+// releaseLocked frees a pod's IP address, and removes the pod from the node's lease. The pod must have no processes left.
 func (r *Runner) releaseLocked(pe *podEntry) {
 	r.releaseAddressLocked(pe)
 	if pe.slot != 0 && r.deps.Lease != nil {

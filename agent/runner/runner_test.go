@@ -132,7 +132,7 @@ func TestStoppedIsReportedOnlyWhenDurableAndKeptUntilUnassigned(t *testing.T) {
 		if s := b.mustStatus("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseRunning {
 			t.Errorf("stopped %v, phase %s", s.Stopped, s.Status.Phase)
 		}
-		for range 2 { // the pod stays stopped after an acknowledgement and an agent restart
+		for range 2 { // the pod stays stopped after its status is acknowledged and the agent restarts
 			b.r.Acked([]container.PodRef{{UID: "a", Epoch: 1}}, nil)
 			b.stop()
 			b.start()
@@ -433,7 +433,7 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // the container finishes starting during a List call
 		}
 		b.start()
-		b.settle(1900 * time.Millisecond) // a List call that does not include the pod is now in progress
+		b.settle(1900 * time.Millisecond) // a slow List call is now in progress, and will miss the pod added below
 		b.fullSync(1, fast(pod("a"), 1))
 		b.settle(10 * time.Second)
 		if s := b.mustStatus("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
@@ -794,7 +794,8 @@ func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
 	})
 }
 
-// inodes returns the inode number of each file in dir. Each write of a state file switches it between two inodes.
+// inodes returns the inode number of each file in dir. The numbers reveal writes: a state file alternates between two inodes each
+// time it is saved.
 func inodes(t *testing.T, dir string) map[string]uint64 {
 	t.Helper()
 	all := map[string]uint64{}
@@ -868,7 +869,7 @@ func TestLocalPodsReportsLiveBindings(t *testing.T) {
 		if !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		b.refuse(true) // the lease has expired, but the runtime still lists the pod
+		b.refuse(true) // simulate an expired lease while pod b is still running
 		if got := is()["b"]; got.Live {
 			t.Errorf("live only because its process runs: %v", got)
 		}

@@ -93,7 +93,7 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 	return groups
 }
 
-// userNamespace reports whether the pod gets a user namespace. Only containers that run from an image use it.
+// userNamespace reports whether the pod gets a user namespace. Containers that run a host program do not use that namespace.
 func (r *Runner) userNamespace(p *spec.Pod) bool {
 	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }
@@ -182,7 +182,7 @@ func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 }
 
 // peak returns the largest amount of a resource that the pod's containers need at the same time. The callback returns the amount
-// for one container. Sidecars run together with either the regular containers or a single init container.
+// for one container. Init containers run one at a time, but sidecars keep running together with all later containers.
 func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
 	var highest, sum int64
 	for i, c := range s.AllContainers() {

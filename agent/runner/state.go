@@ -199,9 +199,10 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	}
 }
 
-// erase deletes a pod's state file, and reports whether the file is gone. It is used when a pod is stopped before it ever ran,
-// and the disk is too full to record the stop. This is safe because a restarted agent follows the assignment, which still says
-// that the pod must stop.
+// erase deletes a pod's state file, and reports whether the file is gone.
+//
+// It is the fallback when the file cannot be written, as on a full disk. It is used only for a pod that was stopped before it
+// ever ran. A restarted agent will not start such a pod, because the assignment still says that the pod must stop.
 func (r *Runner) erase(ref container.PodRef) bool {
 	_ = atomicfile.Remove(r.statePath(ref)) // ignore the error: on a read-only disk, it occurs even for a missing file
 	_, err := os.Lstat(r.statePath(ref))
@@ -249,7 +250,8 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 // unlinkLocked deletes the state file of a pod whose entry has been removed from r.pods.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		return // a write in progress deletes the file when it ends; a pod that was added again still needs it
+		// If the file is being saved, the writer deletes it afterwards. If the pod was added again, it still needs the file.
+		return
 	}
 	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
 		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)

@@ -29,9 +29,9 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of every local pod, and empties the status queue that [Runner.Next] reads. It first waits up to
-// firstListWait for the runtime to list all its pods. The second result reports whether the runtime has done so. If it is false,
-// the node may run pods that are missing from the statuses.
+// All returns the status of every local pod, and empties the queue that [Runner.Next] reads. It first waits up to firstListWait
+// for the container runtime to list its pods. If that list is still not complete, the second result is false, and some running
+// pods may be missing.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -51,8 +51,8 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods returns the bindings on this node. A fenced pod is marked Live if its lease has not expired, and any other pod if its
-// sandbox runs. LocalPods first waits up to firstListWait for the runtime to list all its pods.
+// LocalPods returns the bindings on this node. A fenced pod is marked Live if its lease has not expired. Any other pod is marked
+// Live if its sandbox is running. LocalPods first waits up to firstListWait for the runtime to list all pods.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -93,7 +93,8 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
-		if r.pods[pe.ref] != pe && !pe.durable { // skip a removed pod, unless its stop must still be reported
+		// Skip a removed pod, unless the coordinator must still be told that the pod has stopped.
+		if r.pods[pe.ref] != pe && !pe.durable {
 			continue
 		}
 		pe.unacked++
@@ -106,9 +107,10 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked handles the coordinator's reply to a status report. The first list contains the bindings whose status was stored. The
-// second contains bindings that do not belong to this node. Acked stops those pods, except the ones that Assignments.SpareOthers
-// keeps running.
+// Acked handles the coordinator's reply to a status report. The first list contains the pods whose status was stored.
+//
+// The second list contains pods that are not bound to this node. Acked stops them, unless the coordinator has allowed them to
+// keep running (see Assignments.SpareOthers).
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

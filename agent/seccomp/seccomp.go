@@ -177,8 +177,8 @@ func (r *rules) ranges() (program []bpf.Instruction) {
 	return program
 }
 
-// conditional emits the rules that check the arguments of one system call. If no rule matches, the filter loads the system call
-// number again and continues until it reaches the default action.
+// conditional returns the BPF instructions that check the arguments of one system call. If no rule matches, they reload the
+// system call number and fall through. The default action then applies.
 func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {

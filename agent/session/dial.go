@@ -16,7 +16,8 @@ const (
 	connectTimeout = 2 * time.Second
 	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are slow while all agents reconnect.
 	handshakeTimeout = 15 * time.Second
-	// singleHandshakeTimeout replaces handshakeTimeout if there is only one coordinator. A retry would only add to its load.
+	// singleHandshakeTimeout replaces handshakeTimeout if there is only one coordinator. It is longer, because a retry would only
+	// add load to the same coordinator.
 	singleHandshakeTimeout = time.Minute
 	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
 	// for each received message. That ping would cost more than a lease renewal does.

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxInbox limits the input of one exec, port-forward or image import, in bytes, that the agent has received but not yet read.
+// maxInbox is how many bytes of input the agent buffers for one exec, port-forward or image import.
 const maxInbox = 64 << 10
 
 // interact serves an exec, image or port-forward request on a separate bidirectional stream, with flow control in both directions.
@@ -140,7 +140,8 @@ type inbox struct {
 	err error // returned by Read once buf is empty
 }
 
-// receive reads the client's input until the stream ends or the coordinator exceeds maxInbox.
+// receive buffers the client's input, which the coordinator forwards. It returns when the stream ends, or when the unread input
+// would exceed maxInbox bytes.
 func (b *inbox) receive(stream agentv1.AgentService_InteractClient) {
 	for {
 		m, err := stream.Recv()

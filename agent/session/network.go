@@ -25,16 +25,16 @@ type Network struct {
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
 const maxNetworkNodes = 1 << 16
 
-// networkParts assembles the Network from the coordinator's messages: first the complete state, and then changes. Both may be
-// split into several messages.
+// networkParts builds a Network value from the coordinator's updates. The first update has the complete state, and later ones
+// have changes. One update may span several messages.
 type networkParts struct {
 	own, pool netip.Prefix
 	nodes     map[string]spec.NetworkNode
-	began     bool // the first message of the complete state has arrived
+	began     bool // a message with the Full flag has arrived
 	open      bool // more messages of the current update will follow
 }
 
-// gather applies one message and reports whether it completes an update.
+// gather applies one part of a network update, and reports whether it was the last part.
 func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	switch {
 	case pb.GetFull() && !p.open:

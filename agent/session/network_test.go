@@ -45,7 +45,7 @@ func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 			ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("d", "10.77.5.0/24")}, More: true,
 		})
 		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Removed: []string{"b"}})
-		// The next session starts with an empty network.
+		// A new session forgets the nodes that the previous session received.
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Second)
 		w.link(2).network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Full: true})

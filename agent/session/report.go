@@ -64,7 +64,7 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 	return nil
 }
 
-// reportRestarts sends the restart state of every pod whose restarts are limited. After that, it sends each change.
+// reportRestarts sends the restart state of every pod to which the restart limiter applies. After that, it sends each change.
 func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
 		reports, err := o.deps.Pods.NextRestarts(ctx, all)

@@ -30,8 +30,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	}
 	w := &responseWriter{stream: stream, id: ask.GetId(), done: make(chan struct{})}
 	go func() {
-		// Wait until the coordinator closes the stream. It does so when the response is complete or the client has disconnected.
-		// A failed send would also reveal a disconnect, but "logs -f" may have nothing to send for a long time.
+		// The coordinator closes the stream when the response is complete or the client has disconnected. Wait for that here.
+		// Checking for send errors is not enough, because "logs -f" may send nothing for a long time.
 		defer close(w.done)
 		defer cancel()
 		_ = stream.RecvMsg(&agentv1.AnswerResponse{})

@@ -12,8 +12,8 @@ import (
 const (
 	// maxQueuedAttempts limits the number of unsent probe attempts. If the queue is full, the oldest attempts are dropped and counted.
 	maxQueuedAttempts = 16384
-	// maxChanges limits the number of verdicts in one message. A verdict has up to 2 KiB of text, and a coordinator accepts
-	// messages of up to 4 MiB.
+	// maxChanges limits the number of probe verdicts in one message. Each has up to 2 KiB of text, so the message stays below the
+	// coordinator's limit of 4 MiB.
 	maxChanges = 1000
 )
 
@@ -39,7 +39,7 @@ func NewResults() *Results {
 	return &Results{changed: make(chan struct{}, 1), verdicts: map[spec.ProbeID]spec.ProbeState{}}
 }
 
-// AddAttempt queues an attempt without blocking. If the queue is full, it drops and counts the oldest attempt.
+// AddAttempt queues an attempt without blocking. If the queue is full, the oldest attempt is removed and counted as dropped.
 func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

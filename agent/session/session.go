@@ -43,7 +43,8 @@ const (
 	welcomeTimeout = time.Minute
 	// fullSyncTimeout limits the time from the Welcome message until all assignments have arrived.
 	fullSyncTimeout = 15 * time.Second
-	// minRetry and maxRetry are the first and the largest back-off before a reconnect. The actual pause is a random part of the back-off.
+	// minRetry and maxRetry are the initial and maximum back-off before a reconnect. The agent waits a random time between zero
+	// and the back-off.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
 	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
 	// costs a disk sync and a write to the store.
@@ -126,8 +127,8 @@ type Config struct {
 	Welcomed func(Welcome)
 	// Services receives all Services at the start of each session, then each change. Calls are sequential and must not block.
 	Services func(spec.ServiceUpdate)
-	// Network receives the whole pod network at the start of each session and after each change. Calls are sequential and should
-	// return quickly. It is nil on a node without a pod network.
+	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
+	// sequential and should return quickly. The field is nil on a node without a pod network.
 	Network func(Network)
 }
 
@@ -151,7 +152,8 @@ type Deps struct {
 type Session struct {
 	cfg  Config
 	deps Deps
-	// generation is the cluster's generation number from the coordinator's last Welcome message. Only Run accesses it.
+	// generation increases each time the cluster is restored from a snapshot. The value comes from the coordinator's last Welcome
+	// message. Only Run accesses this field.
 	generation int64
 
 	mu      sync.Mutex
@@ -175,7 +177,7 @@ func (s *Session) setUp(up bool, err error) {
 	s.up, s.lastErr = up, err
 }
 
-// Run keeps a session open until ctx ends, reconnecting with back-off. If a session is open at that time, Run tells the
+// Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
 // coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
 	pause := time.Duration(0)
@@ -276,8 +278,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
-		// List the local pods only after the Welcome message has arrived. This guarantees that the list was made after this
-		// coordinator started.
+		// The list of local pods must be made after the coordinator has started. The Welcome message proves that it has started,
+		// so do not make the list earlier.
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
 			return false, recvError(stream, err)
@@ -366,8 +368,9 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 			return gctx.Err()
 		}
 		g.Go(func() error { return o.report(gctx) })
-		// A pod whose lease has expired can restart only in a new session, which Reopen requests. Read Reopen only after all
-		// assignments have arrived. Their arrival restarts such pods and clears earlier requests.
+		// A pod whose lease has expired can restart only in a new session. The Reopen channel asks for such a session. Read the
+		// channel only after all assignments have arrived. Before that, it may hold an old request that this session is about to
+		// satisfy.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()
@@ -433,7 +436,8 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Held: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
-			// Renewals must stay small and fast. If many probe results are queued, the main stream sends them instead.
+			// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
+			// session's main stream sends them instead.
 			if o.deps.Results.queued() <= maxRenewalResults {
 				m.Results = o.batch(false)
 			} else {

@@ -113,7 +113,7 @@ func (w *world) Sent(session int64, n uint64) {
 
 func (w *world) Longest() time.Duration { return 7 * time.Second }
 
-// lease is a separate type because both Lease and Pods have an Acked method.
+// lease is a fake Lease. It needs its own type, because the interfaces Lease and Pods have different methods named Acked.
 type lease struct{ *world }
 
 func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
@@ -487,7 +487,7 @@ func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 		if len(messages) != 1 || !messages[0].GetStatuses().GetComplete() || messages[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
 			t.Errorf("sent %v, want the statuses of all local pods", messages)
 		}
-		// The next Hello carries the generation from the last Welcome.
+		// When the agent reconnects, its Hello message repeats the value of Welcome.generation from the previous session.
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Second)
 		if h := w.link(2).hello; h.GetGeneration() != 4 || h.GetSession() != 2 {
@@ -639,7 +639,8 @@ func TestShortSessionsBackOff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withSession(t, func(w *world) { w.opening = opening }, func(w *world) {
 				time.Sleep(time.Minute)
-				// The pauses are random, with a limit that doubles from 0.1 s to 5 s. That gives about 31 attempts in a minute.
+				// The agent waits a random time before it reconnects. The maximum wait starts at 0.1 s and doubles up to 5 s.
+				// That gives about 31 sessions in a minute.
 				if n := w.sessionCount(); n < 10 || n > 100 {
 					t.Errorf("%d sessions in a minute", n)
 				}
@@ -843,7 +844,7 @@ func TestVerdictsAreSentImmediatelyAndInEachSession(t *testing.T) {
 func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	p := pod("a")
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
-	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // queued before the session
+	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // queued before the session starts
 	o.deps.Results.resync(func() []spec.ProbeState {
 		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // a concurrent attempt changes the verdict
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
@@ -1066,7 +1067,7 @@ func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 		ended = make(chan struct{})
 		w.logs = func(ctx context.Context, _ container.LogOptions, out io.Writer) error {
 			_, _ = out.Write([]byte("one\n"))
-			<-ctx.Done() // the followed log has no more output
+			<-ctx.Done() // keep the log stream open without writing more
 			close(ended)
 			return ctx.Err()
 		}

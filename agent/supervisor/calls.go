@@ -14,8 +14,7 @@ import (
 // program has a single thread only after a fork, and syscall.ForkExec has no hook for making calls at that point.
 type syscallList struct {
 	calls []plannedSyscall
-	// memory references the data that the calls' arguments point to. This keeps the data on the heap, where it is neither freed
-	// nor moved.
+	// memory keeps the pointer arguments of the system calls alive. Their data stays on the heap, where it is neither freed nor moved.
 	memory []unsafe.Pointer
 }
 
@@ -25,7 +24,7 @@ type plannedSyscall struct {
 	args [5]uintptr
 	// tolerate is an error that counts as success.
 	tolerate syscall.Errno
-	// If condition is true, a failure of this call is not fatal. It only causes the next call to be skipped.
+	// condition makes the next system call depend on this one. If this call fails, the next is skipped and no error is reported.
 	condition bool
 }
 

@@ -29,7 +29,7 @@ func marshal(m message) []byte {
 func appendField(b []byte, tag byte, field any) []byte {
 	var number int64
 	switch v := field.(type) {
-	case nil: // an unused tag
+	case nil: // no field has this tag number
 	case *int:
 		number = int64(*v)
 	case *int32:

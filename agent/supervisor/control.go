@@ -11,12 +11,12 @@ import (
 )
 
 // These are the packet types of a container's control socket. The type is the packet's first byte. The socket connects the
-// supervisor with the container's setup process, init process and exec server, which doc.go describes. The last two run inside
-// the container, so their packets are untrusted.
+// supervisor with the container's helper processes (see doc.go). Packets from the init process and the exec server are untrusted,
+// because both run inside the container.
 const (
-	ctlForked  = 'F' // from the init process: it waits for ctlGo
+	ctlForked  = 'F' // from the init process: it has started and now waits for ctlGo
 	ctlGo      = 'G' // to the init process: start the container's command
-	ctlMain    = 'M' // from the command's process just before exec, to report its PID
+	ctlMain    = 'M' // from the container's main process, just before exec: reports its PID
 	ctlStarted = 'S' // from the setup process: the command is running
 	ctlRefused = 'R' // from the setup process: the start failed; the error message follows
 	ctlConn    = 'C' // to the exec server: serve the connection whose descriptor comes with this packet
@@ -35,14 +35,16 @@ const (
 // killTimeout is how long to wait for killed processes to exit.
 const killTimeout = 5 * time.Second
 
-// initConfig configures a container's setup process and exec server. The supervisor passes it in a memfd.
+// initConfig configures the process that sets up a container, and the process that serves the container's exec requests. The
+// supervisor passes the configuration in a memfd.
 type initConfig struct {
 	StartConfig
 	isolation     Isolation
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// slack is the Linux timer slack of the container's commands, in nanoseconds. The init process itself uses TimerSlack.
+	// slack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The container's init process
+	// uses the constant TimerSlack instead.
 	slack int
 }
 
@@ -98,8 +100,8 @@ type controlPacket struct {
 
 // readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
 func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	// This buffer has room only for the sender's credentials, so the kernel drops any descriptor that a container sends to the
-	// supervisor. This is deliberate, since even closing such a descriptor could block.
+	// A container could send a file descriptor to the supervisor, and even closing that descriptor could block. This buffer
+	// therefore has room only for the sender's credentials, which makes the kernel drop the descriptor.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {

@@ -35,8 +35,8 @@ type execServer struct {
 	execSeq int
 }
 
-// runExecServer serves the connections that it receives from the supervisor. When the supervisor exits, the exec server kills the
-// container.
+// runExecServer runs commands inside a container. The requests arrive on connections that the supervisor passes to this process.
+// If the supervisor exits, runExecServer kills the container.
 func runExecServer() int {
 	p := &execServer{}
 	unix.SetNonblock(initCtlFD, true)
@@ -54,10 +54,11 @@ func runExecServer() int {
 			go p.serve(packet.fd)
 		}
 	}
-	// The supervisor has exited. Without a PID namespace, the kernel does not kill the container's processes, so kill them here.
-	// Kill the init process last: it adopts orphans, so all other processes are its descendants.
+	// The supervisor has exited. If the container has no PID namespace, its processes would keep running, so kill them here. Kill
+	// the init process last. While it is alive it adopts orphans, so descendants(init) finds every process.
 	init := os.Getppid()
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // the parent is still the init process
+	// If the init process has already exited, Getppid returns an unrelated process. Compare the process groups to detect this.
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() {
 		unix.Kill(init, unix.SIGSTOP)
 		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
 		unix.Kill(init, unix.SIGKILL)
@@ -119,7 +120,7 @@ func searchPath(name, dir string, env []string) (files []string) {
 // lookPath is like exec.LookPath, but uses the given working directory and environment.
 func lookPath(name, dir string, env []string) (string, error) {
 	if strings.Contains(name, "/") {
-		return name, nil // the kernel resolves it in the working directory
+		return name, nil // the kernel resolves a relative path against the working directory
 	}
 	for _, file := range searchPath(name, dir, env) {
 		if fi, err := os.Stat(file); err == nil && !fi.IsDir() && unix.Access(file, unix.X_OK) == nil {
@@ -222,7 +223,7 @@ func (p *execServer) newMarker() string {
 	return envExec + "=" + strconv.Itoa(os.Getpid()) + "-" + strconv.Itoa(p.execSeq)
 }
 
-// execProcess is a running command that the exec server has started.
+// execProcess is a running command, such as an exec probe, that execServer has started in the container.
 type execProcess struct {
 	pid, pidfd int
 	marker     string
@@ -262,8 +263,8 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		if n > 0 && wait[0].Revents != 0 && wait[1].Revents == 0 {
 			break
 		}
-		// Report a timeout only if the poll started after the deadline. An earlier poll proves nothing: the exec server may have
-		// stalled after that poll, while the command exited in time.
+		// Report a timeout only if the poll started after the deadline. After an earlier poll, the command may still have exited
+		// in time while this process was stalled.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
 			go syscall.Wait4(run.pid, nil, 0, nil) // reap in the background, because the command may be stuck in uninterruptible I/O

@@ -43,7 +43,7 @@ func TestStalledExecServerReportsNoFalseTimeout(t *testing.T) {
 	defer unix.Close(over)
 	away := make(chan struct{})
 	defer func() { <-away }()
-	time.AfterFunc(outputPollDelay/4, func() { // by this time, the exec server is polling for the command's exit
+	time.AfterFunc(outputPollDelay/4, func() { // by this time, execServer.wait is polling for the command's exit
 		defer close(away)
 		// Stall the exec server. With GOMAXPROCS=1, no other goroutine can run while a raw system call blocks.
 		unix.RawSyscall6(unix.SYS_WAITID, unix.P_PIDFD, uintptr(run.pidfd), 0, unix.WEXITED|unix.WNOWAIT, 0, 0)

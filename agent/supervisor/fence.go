@@ -15,11 +15,11 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// guardTimeout limits the wait for the guard to send the shared memory with the lease deadlines.
+// guardTimeout is how long to wait for the guard's response, which gives access to the lease deadlines in shared memory.
 const guardTimeout = 5 * time.Second
 
-// podFence stops a pod at its lease deadline. It performs the steps that the state machine fence.Supervisor returns. While any
-// process of the pod runs, a kernel timer is set to kill the pod. The timer is never set later than the lease deadline.
+// podFence stops a pod at its lease deadline. The state machine fence.Supervisor decides what to do, and podFence does it. While
+// any process of the pod runs, a kernel timer is set to kill the pod. The timer is never set later than the lease deadline.
 type podFence struct {
 	pod   *pod
 	page  *MappedPage
@@ -59,8 +59,8 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.pod.rec.FenceSlot, f.pod.rec.Epoch)
 }
 
-// advance performs the steps that fence.Supervisor requests. It stops at the first Wait or Term step, and returns that step. It
-// reads the lease deadline again before every step.
+// advance runs the state machine fence.Supervisor and performs its steps. It returns the first step whose action is fence.Wait or
+// fence.Term. It reads the lease deadline again before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -94,7 +94,7 @@ func (f *podFence) mayStart() error {
 func (f *podFence) run() {
 	for {
 		step, err := f.advance()
-		if err != nil { // the timer's state is unknown, so the only safe choice is to die
+		if err != nil { // the kill timer may not be set, so the supervisor must kill itself to be safe
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 		if step.Action == fence.Term {

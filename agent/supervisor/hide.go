@@ -15,7 +15,7 @@ import (
 type mountInfo struct {
 	id     uint64
 	device string // the file system, as MAJOR:MINOR
-	root   string // the mounted directory, as a path inside that file system
+	root   string // the mounted directory, relative to the root of its own file system
 	point  string // the mount point
 }
 
@@ -40,11 +40,11 @@ func mountTable() ([]mountInfo, error) {
 	return all, nil
 }
 
-// location identifies a file both in this mount namespace and inside its file system.
+// location describes where a file is. It has two paths: one as this process sees it, and one from the root of the file's own file system.
 type location struct {
 	device string // the file system, as MAJOR:MINOR
-	root   string // the path inside that file system
-	path   string // the path in this mount namespace
+	root   string // the path from the root of the file's own file system
+	path   string // the path as this process sees it
 	inode  uint64
 	mount  uint64
 }
@@ -71,14 +71,14 @@ func within(path, dir string) bool {
 // hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data maps each path in dirs to whether it is a muster data directory. Bind mounts of a data directory's subdirectories are
-	// hidden too, except for the pod's own directory.
+	// data records which paths in dirs are muster data directories. For these, the hider also hides bind mounts of
+	// subdirectories. The pod's own directory stays visible.
 	data map[string]bool
 	pod  location
 }
 
-// newHider returns a hider for the given directories. It must be called before anything is mounted over them. Directories that
-// are missing or inaccessible are skipped.
+// newHider prepares to hide dirs from a container. It must be called before anything is mounted over these directories. It skips
+// directories that are missing or inaccessible.
 func newHider(dirs []string, podDir string) (*hider, error) {
 	h := &hider{data: map[string]bool{}}
 	if len(dirs) == 0 {
@@ -120,9 +120,9 @@ func (h *hider) outermost(pods string) string {
 	return pods
 }
 
-// hideInVolumes hides muster's own directories inside volumes that come from the host. To do so, it temporarily mounts the
-// volumes in the scratch directory. It cannot trust the final mount points, because the image and the pod's other containers
-// control those paths.
+// hideInVolumes prevents a container from seeing muster's own directories through volumes from the host. It works on temporary
+// mounts of the volumes in the scratch directory. Using the container's mount paths would be unsafe, because the image and the
+// pod's other containers control them.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -153,8 +153,8 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide puts an empty mount over every path through which a directory in h.dirs is visible. It only considers mounts at or below
-// the given directory.
+// hide covers the directories in h.dirs with empty mounts. A directory may be visible at several paths, so hide checks every
+// mount at or below the given path.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil
@@ -204,8 +204,8 @@ func maskPath(path string) error {
 	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0755")
 }
 
-// hideOtherPods mounts a tmpfs over an ancestor of all pod directories, and creates the mount point for this pod's workDir in it.
-// File permissions would not be enough, because most pods run as the same user.
+// hideOtherPods mounts an empty tmpfs over a directory that contains the directories of all pods. It then creates this pod's
+// workDir in the tmpfs, as a mount point. File permissions cannot separate the pods, because most pods run as the same user.
 func hideOtherPods(around, workDir string) error {
 	if err := unix.Mount("tmpfs", around, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
 		return os.NewSyscallError("mount tmpfs", err)

@@ -19,14 +19,12 @@ import (
 // It is started when a container starts and no holder is running.
 type holder struct {
 	pid          int // 0 if not running; guarded by pod.mu
-	lifeline     int // write end of a pipe; closing it makes the holder exit
+	lifeline     int // write end of a pipe; closing it makes the holder process exit
 	podNS        int // descriptor of the pod's PID namespace
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// fork runs a callback that creates a process, and ensures that the process starts in the pod's PID namespace. It must be called
-// on the main thread. Afterwards, fork switches that thread back to the supervisor's PID namespace. Otherwise the thread could
-// not create new threads.
+// fork calls start(), which must create a process. That process runs in the pod's PID namespace. Call fork only on the main thread.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -38,7 +36,9 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		unix.Kill(os.Getpid(), unix.SIGKILL) // the supervisor cannot continue, because this thread can no longer create threads
+		// This thread is stuck with the pod's PID namespace, so Linux does not let it create threads. The Go runtime needs to
+		// do that.
+		unix.Kill(os.Getpid(), unix.SIGKILL)
 	}
 	return pid, err
 }
@@ -53,7 +53,8 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// If the containers share this PID namespace, its PID 1 must run to reap orphans. Otherwise PID 1 can stay stopped under ptrace.
+	// Start PID 1 of the pod's PID namespace. If the containers share the namespace, this process must reap orphans. Otherwise it
+	// has no work, so ptrace keeps it stopped to save memory.
 	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
@@ -62,9 +63,10 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
-// startHolder starts a process whose purpose is to keep new namespaces alive. The process dies with the calling thread. If
-// sys.Ptrace is true, the process stops before its first instruction, which saves the startup time and memory of a Go runtime. If
-// sys.Ptrace is false or tracing is forbidden, the process runs until the returned descriptor is closed.
+// startHolder starts a process that only keeps new namespaces alive. The process dies when the calling thread exits.
+//
+// If sys.Ptrace is true, the process stays paused before its first instruction. This saves the startup time and memory of a Go
+// runtime. If sys.Ptrace is false or ptrace is forbidden, the process runs until the returned descriptor is closed.
 func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
@@ -85,7 +87,7 @@ func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, er
 	return pid, pipe[1], nil
 }
 
-// close releases the descriptors of a holder that has been reaped or failed to start.
+// close closes h's file descriptors. Call it after the pod's PID 1 has been reaped or has failed to start.
 func (h *holder) close() {
 	for _, fd := range []int{h.lifeline, h.podNS, h.supervisorNS} {
 		if fd >= 0 {

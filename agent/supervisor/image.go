@@ -66,11 +66,11 @@ func imageMounts(c *initConfig) error {
 	return attachTree(proc, "/proc")
 }
 
-// reopenStdin reopens stdin from the container's /dev/null. The original stdin is the host's /dev/null, and the container's root
-// user could change its owner and mode through /dev/stdin.
+// reopenStdin reopens stdin from the container's /dev/null. The original stdin is the host's /dev/null. Through /dev/stdin, the
+// container's root user could change the owner and mode of that host file.
 //
-// reopenStdin fails if a volume has replaced /dev/null. protectProc relies on this check, because it mounts /dev/null over files
-// to hide them.
+// reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting /dev/null over them, and so relies on
+// this check.
 func reopenStdin() error {
 	var st unix.Stat_t
 	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
@@ -101,8 +101,9 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount mounts the image as an overlay on dir, the directory of the container instance. It creates the writable layer in dir, and
-// makes the new mount the working directory. The last argument is a descriptor of the user namespace for Image.Users.
+// mount mounts the image on dir with overlayfs, and changes the working directory to the new mount. The writable layer is also
+// stored in dir, which belongs to one container instance. If i.Users is set, users must be a file descriptor of the matching user
+// namespace.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -116,8 +117,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 			return err
 		}
 	}
-	// Use relative paths for the layers, to keep the mount options short. This also avoids the data directory's path, in which a
-	// comma or colon would break the options.
+	// Use relative paths for the layers, to keep the mount options short. Also, an absolute path might contain a comma or colon,
+	// which would break the options.
 	if err := os.Chdir(i.LayerDir); err != nil {
 		return err
 	}
@@ -136,8 +137,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777|0o755)); err != nil {
 		return os.NewSyscallError("set the owner of /", err)
 	}
-	// Without "volatile", every container exit would sync the whole file system. It is safe because a writable layer is never
-	// reused after a crash.
+	// Without the option "volatile", every container exit would sync the whole file system. Skipping the sync is safe, because a
+	// writable layer is never reused after a crash.
 	options := "volatile,index=off,lowerdir=" + strings.Join(i.Layers, ":") + ",upperdir=" + upper + ",workdir=" + work
 	if isolation == IsolationUser {
 		options += ",userxattr"
@@ -226,14 +227,14 @@ func (c *initConfig) mountSys() error {
 	return nil
 }
 
-// protectProc adds the calls that protect /proc. Entries that leak information about the host are masked. Entries that configure
-// the host become read-only.
+// protectProc adds the system calls that protect /proc. They hide the files that leak information about the host. They also make
+// the files that configure the host read-only.
 func (c *syscallList) protectProc() {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
 		path := "/proc/" + name
 		switch fi, err := os.Lstat(path); {
-		case err != nil: // not present in this kernel
+		case err != nil: // this kernel does not have the file
 		case slices.Contains(readOnlyProc, name):
 			c.add("protect "+path, unix.SYS_MOUNT, path, path, 0, unix.MS_BIND|unix.MS_REC, 0)
 			c.add("protect "+path, unix.SYS_MOUNT_SETATTR, unix.AT_FDCWD, path, 0, unsafe.Pointer(readOnly), unix.MOUNT_ATTR_SIZE_VER0)
@@ -329,8 +330,8 @@ func createEmpty(path string, isDir bool) error {
 	return os.NewSyscallError("create "+path, unix.Mknod(path, unix.S_IFREG|0o644, 0))
 }
 
-// tryImage tests whether this machine can run images by mounting an empty image in dir. It prints any error except a full disk.
-// It needs the same kinds of namespaces as the process that sets up a container.
+// tryImage mounts an empty image in dir, to test whether this machine can run images. It prints any error except a full disk. The
+// calling process must be in new Linux namespaces, as when it sets up a container.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
 	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))
@@ -344,7 +345,7 @@ func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	if err == nil {
 		err = pivotRoot()
 	}
-	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full disk does not mean that images are unsupported
+	if err != nil && !errors.Is(err, unix.ENOSPC) { // ignore a full disk: it does not show whether the machine can run images
 		os.Stdout.WriteString(err.Error())
 	}
 	return 0

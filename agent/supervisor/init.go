@@ -14,11 +14,11 @@ import (
 )
 
 // The init process is PID 1 of a container. It starts the command, forwards signals to it, reaps orphans, and reports the
-// command's exit. It starts the exec server when the first exec request arrives.
+// command's exit. On the first exec request, it starts the exec server, which runs additional commands in the container.
 //
-// The init process is forked from the setup process and never calls exec. It therefore has no working Go runtime, and it discards
-// the memory that it has inherited. The functions marked nosplit run in it. They must not allocate, lock, store pointers or use
-// global variables.
+// The init process is forked in runSetup, and does not call execve(2) afterwards. It therefore has no working Go runtime, and it
+// discards the memory that it has inherited. The functions marked nosplit run in this process. They must not allocate, lock,
+// store pointers or use global variables.
 
 // initPlan lists the system calls that a container's init process makes before it enters its main loop.
 type initPlan struct {
@@ -26,22 +26,23 @@ type initPlan struct {
 	flags uintptr
 	// confine lists the calls with which the init process isolates itself, before it forks.
 	confine syscallList
-	// command lists the calls that execute the container's command after the fork.
+	// command lists the system calls that execute the container's command after the fork.
 	command syscallList
-	// commandIsInit makes the container's command PID 1. The init process then executes the command itself, and its forked child
-	// only starts the exec server.
+	// commandIsInit makes the container's command run as PID 1, in place of muster's init process. A child that is forked first
+	// starts the server for exec requests.
 	commandIsInit bool
-	// report is a pipe through which the forked processes send a childFailure to the setup process. If the command starts
-	// successfully, the pipe closes without any data.
+	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
+	// command starts successfully, the pipe closes without any data.
 	report  [2]int
 	failure childFailure
 }
 
 // initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// main and server are the PIDs of the command and the exec server, or 0.
+	// main is the PID of the container's command, or 0 if commandIsInit is set. The field server is the PID of the process that
+	// serves exec requests, or 0 if none is running.
 	main, server uintptr
-	// program, argv and env are the arguments of execveat(2) for the exec server.
+	// program, argv and env are the arguments of execveat(2). They start the server that runs exec requests in the container.
 	program, argv, env uintptr
 	// events lists the polled descriptors: a signalfd and the control socket.
 	events   [2]unix.PollFd
@@ -50,7 +51,8 @@ type initState struct {
 	pause    unix.Timespec
 	zero     uint64 // used as both an empty C string and an empty signal set
 	pageSize uintptr
-	// garbage lists the address ranges of the inherited Go heap and runtime.
+	// garbage lists the address ranges that the init process frees after it is forked. They contain the parent's Go heap and
+	// runtime data.
 	garbage [32][2]uintptr
 }
 
@@ -60,8 +62,9 @@ type exitPacket struct {
 	status uint32
 }
 
-// newInitState allocates an initState in a new memory mapping. The last argument is the content of /proc/self/maps, read before
-// this call. The init process frees the anonymous memory listed there, so the list must not include the new mapping.
+// newInitState allocates an initState in a new memory mapping. The last argument is the content of /proc/self/maps. The
+// container's init process later frees the anonymous memory listed there. Read that file before this call, so that the new
+// mapping is not freed.
 func newInitState(server *program, maps string) (*initState, error) {
 	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
@@ -89,16 +92,16 @@ func newInitState(server *program, maps string) (*initState, error) {
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
 	ranges := anonymousRanges(maps)
-	if !isDynamic(maps) { // with glibc, the forked process needs all ranges, because the kernel writes thread data to them
+	// With glibc, the forked process must inherit all memory ranges, because the kernel writes thread data there.
+	if !isDynamic(maps) {
 		ranges = excludeFromFork(ranges, address(server))
 	}
 	copy(s.garbage[:], ranges)
 	return s, nil
 }
 
-// excludeFromFork prevents a forked process from inheriting the address ranges that lie far above the Go heap. It returns the
-// remaining ranges. The excluded ranges contain the allocator's metadata, and would make the fork slow. The last argument is any
-// address in the Go heap.
+// excludeFromFork speeds up fork by setting MADV_DONTFORK on the address ranges far above the Go heap. Those ranges contain the
+// Go allocator's metadata. It returns the other ranges. The last argument is any address in the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
@@ -113,7 +116,8 @@ func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 // isDynamic reports whether /proc/self/maps shows a dynamic loader, as in a build with cgo.
 func isDynamic(maps string) bool { return strings.Contains(maps, "/ld-") }
 
-// anonymousRanges returns the writable, unnamed mappings. This excludes the main stack, which contains the command line.
+// anonymousRanges returns the writable, unnamed memory ranges in the text of /proc/self/maps. The main stack, which holds the
+// command line, has a name and is not returned.
 func anonymousRanges(maps string) (all [][2]uintptr) {
 	for line := range strings.Lines(maps) {
 		if f := strings.Fields(line); len(f) == 5 && f[1] == "rw-p" {
@@ -196,7 +200,8 @@ func (p *initPlan) fail(op string, errno syscall.Errno) {
 	raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 }
 
-// discardGarbage frees the inherited memory, except for the pages around the current stack frame.
+// discardGarbage frees the Go memory that the init process inherited when it was forked. It keeps the pages around the current
+// stack frame.
 //
 //go:nosplit
 //go:norace

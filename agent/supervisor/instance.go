@@ -27,14 +27,14 @@ type instance struct {
 	log *logFile
 	// oomFile is the cgroup file that counts OOM kills.
 	oomFile string
-	// oomBefore is the number of OOM kills in oomFile when this instance started.
+	// oomBefore is the value of the cgroup's OOM kill counter when this container instance started.
 	oomBefore int64
 	// started is closed when the start has succeeded, or has failed with startErr.
 	started  chan struct{}
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// unreaped counts the instance's setup and init processes until they are reaped.
+	// unreaped waits until the container's setup process and init process have both been reaped.
 	unreaped sync.WaitGroup
 	// streams counts the goroutines that read the output pipes.
 	streams    sync.WaitGroup
@@ -42,11 +42,15 @@ type instance struct {
 	stopSignal syscall.Signal
 
 	// The remaining fields are guarded by pod.mu.
-	starting       bool      // the command has not started yet
-	previous       *instance // the container's previous instance, or nil; reported in place of this one during the start
-	setup          int       // PID of the setup process; also the Unix session ID and process group ID of the init process
-	pid            int       // PID of the init process; 0 before that process is ready, and after it is reaped
-	main           int       // PID of the command; after its exit, another process may have this PID
+	starting bool // the command has not started yet
+	// previous is the container's previous instance, or nil. The supervisor keeps reporting it until the new instance has
+	// started.
+	previous *instance
+	// setup is the PID of the process that sets up the container. The init process inherits this number as its Unix session ID
+	// and process group ID.
+	setup          int
+	pid            int // PID of the init process; 0 before that process is ready, and after it is reaped
+	main           int // PID of the command; after its exit, another process may have this PID
 	killed         bool
 	status         exitStatus
 	statusReported bool // the init process has reported the command's exit status
@@ -92,7 +96,7 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	}, in.rec.Write(".")
 }
 
-// launch starts the setup process, and the goroutines that copy the instance's output and wait for its exit.
+// launch starts the process that sets up the container. It also starts goroutines that copy the container's output and wait for its exit.
 func (in *instance) launch(cfg StartConfig) error {
 	p := in.pod
 	conf, err := in.prepare(cfg)
@@ -160,8 +164,8 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// fork starts the process that sets up the container. It runs on the main thread, which also becomes the parent of the
-// container's init process.
+// fork starts the container's setup process. It must be called on the supervisor's main thread, because the calling thread
+// becomes the parent of the container's init process.
 func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
 	users, err := p.userNamespaces(cfg)
@@ -178,8 +182,8 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Set a large timer slack, which lets the kernel delay wakeups. The exec server inherits this setting, which halves its CPU
-	// time per exec. Without it, the Go runtime's monitor thread wakes every 20 µs while the process is busy. The container's own
+	// Set a large timer slack, which lets the kernel delay wakeups. Otherwise the Go runtime wakes every 20 µs while it is busy.
+	// The process that runs execServer inherits the slack, and so needs half the CPU time per command. The container's own
 	// commands use p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
@@ -213,7 +217,7 @@ func (in *instance) admit(pid int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
-		return nil // the init process has already exited, and the setup process will report the error
+		return nil // the container's init process has already exited; the process that created it will report the error
 	}
 	in.pid, p.children[pid] = pid, in
 	in.unreaped.Add(1)
@@ -233,7 +237,7 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 4 { // at most four packets are expected; the limit stops a container from flooding the socket
+	for i := range 4 { // a container normally sends at most four control packets; the limit stops it from flooding the socket
 		packet, err := readControl(conn, buf)
 		if err != nil {
 			return
@@ -298,7 +302,8 @@ func (in *instance) watch() {
 	default:
 		r.Reason = ReasonError
 	}
-	in.stored = in.starting // if the start failed, pretend that the state file is written, so that storeLocked skips it
+	// An instance that failed to start needs no state file. Mark it as stored, so that storeLocked writes nothing.
+	in.stored = in.starting
 	in.storeLocked()
 	p.changedLocked()
 	close(in.done)
@@ -365,7 +370,8 @@ func (in *instance) termLocked() {
 			return
 		}
 	}
-	unix.Kill(in.pid, in.stopSignal) // signal the init process instead: either it is the command, or the command has exited
+	// The container's command has exited, or is itself the init process. In both cases, signal the init process.
+	unix.Kill(in.pid, in.stopSignal)
 }
 
 // kill kills the container's init process. If the container has its own PID namespace, the kernel then kills its other processes.
@@ -386,7 +392,7 @@ func (in *instance) killLocked() {
 	}
 }
 
-// prune removes the directories of the container's older instances, except for the previous one.
+// prune removes the directories of the container's earlier instances. It keeps the most recent of these directories.
 func (in *instance) prune() error {
 	if in.previous == nil {
 		return nil

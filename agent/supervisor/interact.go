@@ -74,8 +74,8 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 }
 
 // Interact runs a command and waits for it to exit. The given files become the command's standard streams. Interact calls
-// started() after it has sent the files to the exec server. The caller must close the files and the connection. The connection
-// cannot be reused.
+// started() after it has sent the file descriptors over the connection. The caller must close the files and the connection. The
+// connection cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, marshal(&req)); err != nil {
 		var refused *Error

@@ -42,8 +42,8 @@ type logStream struct {
 	part []byte
 }
 
-// maxFinalReads limits the number of reads after a pipe's deadline has passed. This many reads can empty a pipe of the default
-// size, 64 KiB.
+// maxFinalReads limits how often a container's output pipe is read after the read deadline. The limit is high enough for a full
+// pipe of the default size, 64 KiB.
 const maxFinalReads = 3
 
 // consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,

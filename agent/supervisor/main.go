@@ -21,14 +21,15 @@ func init() {
 // such as {"muster", "pod-supervisor"}. Child processes execute /proc/self/exe with the same prefix.
 //
 //	pod DATA POD_DIR            supervise a pod; report "ok" or an error on file descriptor 3
-//	init DATA POD_UID NAME      set up a container instance and fork its init
-//	exec DATA POD_UID NAME      run a container's exec server
+//	init DATA POD_UID NAME      set up a container instance and fork its init process
+//	exec DATA POD_UID NAME      serve requests to run commands in a container
 //	hold                        keep a pod's namespace alive
 //	image DIR ISOLATION ID IDS  test whether images can run; see TryImageCommand
 //	isolation                   print the best available isolation: full, user or none
 //
-// The arguments of init and exec only identify the process in ps output. Main must be called on the main goroutine, which an init
-// function must have locked to its thread.
+// The arguments of "init" and "exec" only identify the process in ps output.
+//
+// Main must be called on the main goroutine. The program must have called runtime.LockOSThread during package initialization.
 func Main(self, args []string) int {
 	runtime.LockOSThread()
 	switch {

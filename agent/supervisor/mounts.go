@@ -14,7 +14,7 @@ import (
 // privateTmp is the mount point of a container instance's private temporary directory.
 const privateTmp = "/tmp"
 
-// maxShadowEntries is the largest number of entries in a directory that shadowDir can replace with a writable copy.
+// maxShadowEntries limits the number of entries in a directory that shadowDir replaces with a writable copy.
 const maxShadowEntries = 4096
 
 // hostMounts sets up the mounts of a container that runs a host program. The container sees the host's files, a private /tmp, the
@@ -51,7 +51,7 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // the pods directory may be below /tmp, where the next mount would hide it
+		scratch = privateTmp // the private /tmp hides the pods directory if that directory is under the host's /tmp
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
@@ -123,7 +123,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
 }
 
-// arrange sorts the mounts so that outer volumes come first, and creates the mount points of nested mounts.
+// arrange sorts the mounts by path depth, so that /a comes before /a/b. It also creates the mount points of nested mounts.
 func (c *initConfig) arrange(mounts []openMount) error {
 	cache := map[string]string{"/": "/", ".": "."}
 	for i := range mounts {
@@ -159,7 +159,7 @@ func stopPropagation() error {
 	return os.NewSyscallError("mount / as slave", unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""))
 }
 
-// setMountAttrs sets attributes on all mounts of a detached tree.
+// setMountAttrs sets attributes on a mount and on all mounts below it. The first argument is the mount's file descriptor.
 func setMountAttrs(tree int, attributes uint64) error {
 	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes})
 	return os.NewSyscallError("mount_setattr", err)
@@ -251,7 +251,7 @@ func openSource(m *Mount) (int, error) {
 	return unix.Openat2(dir, path, &beneath)
 }
 
-// attachTree mounts a detached tree at the given path.
+// attachTree attaches a detached mount at the given path. The first argument is the mount's file descriptor; see move_mount(2).
 func attachTree(tree int, at string) error {
 	err := unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
 	return os.NewSyscallError("move_mount", err)
@@ -347,7 +347,7 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	}
 	parent, inTmp := privateTmp, below(path, privateTmp)
 	if !inTmp {
-		// Find the deepest existing ancestor. It will be covered with a writable copy (see shadowDir).
+		// Find the deepest ancestor directory that exists. shadowDir then mounts a writable copy over it.
 		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
 			parent = filepath.Dir(parent)
 		}
@@ -372,8 +372,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 		if _, isCopy := shadows[st.Dev]; !isCopy {
 			return errors.New("a link in " + parent + " leads to a directory of the host")
 		}
-		// If the missing entry is a dangling symlink, remove it from the tmpfs copy of the directory. For example,
-		// /etc/resolv.conf may point to a file in /run that a volume now hides.
+		// The path may be missing because of a dangling symlink. For example, /etc/resolv.conf may point to a file in /run that a
+		// volume now hides. Remove such a symlink. This does not affect the host, because dir is a tmpfs copy.
 		missing, _, _ := strings.Cut(rest, "/")
 		unix.Unlinkat(dir, missing, 0)
 	}
@@ -404,16 +404,17 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 	return os.NewSyscallError("create "+path, err)
 }
 
-// hostDevices is the subdirectory of a container's /dev in which shadowDir mounts the host's /dev. Most devices then need only a
-// symlink, which is much cheaper than a mount. The cost matters because /dev is rebuilt at each container start, to add
-// /dev/termination-log.
+// hostDevices is the subdirectory of a container's /dev in which the host's /dev is mounted.
+//
+// Each container start builds a new /dev, in order to add /dev/termination-log. Most devices in it are symlinks into hostDevices,
+// which is much faster than mounting each device.
 const hostDevices = ".host"
 
 // shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a
 // bind mount for each entry of dir. It is assembled in the scratch directory and then moved into place.
 func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	if _, done := shadows[st.Dev]; done {
-		return nil // dir is already inside a writable copy
+		return nil // an earlier call has already made dir writable
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {

@@ -95,8 +95,8 @@ func (p *MappedPage) Close() {
 
 func (p *MappedPage) word(slot, w int) *uint64 { return &p.words[slot*slotWords+w] }
 
-// Assign reserves a slot of the page for the pod with the given epoch, and clears the slot's deadline. Only the agent may call
-// it. All processes of the pod that used the slot before must have exited.
+// Assign reserves a slot of the shared memory for the pod with the given epoch, and clears the slot's lease deadline. Only the
+// agent may call Assign. If another pod used the slot before, all its processes must have exited.
 func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), 0)
 	atomic.StoreUint64(p.word(slot, wordDeadline), 0)
@@ -104,14 +104,14 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline sets the time until which the pod in the given slot may run. The time is measured by [Boottime]. Only the agent may
-// call SetDeadline.
+// SetDeadline writes a pod's lease deadline to the given slot of the shared memory. The deadline is on the [Boottime] clock. Only
+// the agent may call SetDeadline.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline returns the lease deadline in the given slot, on the [Boottime] clock. It returns 0 if the slot belongs to another
-// epoch, in which case the pod must not run.
+// Deadline returns the lease deadline in the given slot of the shared memory, on the [Boottime] clock. It returns 0 if the slot
+// is not reserved for the given epoch. The pod must then not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
 	if int64(atomic.LoadUint64(p.word(slot, wordEpoch))) != epoch {
@@ -120,14 +120,14 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns the latest time at which the kill timer of the slot's pod can fire, on the [Boottime] clock. It returns 0 if the
-// pod's supervisor has not set the timer.
+// Armed returns the time by which a kernel timer will kill the pod in the given slot, on the [Boottime] clock. It returns 0 if
+// the pod's supervisor has not set the timer.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
 // Latest returns the latest lease deadline of all pods, on the [Boottime] clock. This includes pods that the agent does not know.
-// It checks two values per pod: the deadline that the agent has granted, and the deadline of the supervisor's kill timer.
+// If a pod's kill timer is set for a later deadline than the agent has granted, the timer's deadline counts.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -136,7 +136,8 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish records the deadline for which the kill timer is about to be set. Only the slot's supervisor may call it.
+// publish writes a deadline to a pod's slot in shared memory. The pod's supervisor calls it before setting its kill timer for
+// that deadline. No other process may call it for this slot.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }

@@ -50,7 +50,7 @@ type pod struct {
 
 	mu       sync.Mutex
 	newest   map[string]*instance
-	children map[int]*instance // the setup and init processes that have not been reaped, by PID
+	children map[int]*instance // maps the PID of each unreaped setup or init process to its container
 	holder   holder
 	watchers map[chan struct{}]bool
 	changes  int64 // see State.Changes
@@ -85,8 +85,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := os.Chdir(dir); err != nil {
 		return nil, nil, err
 	}
-	// The lock is held until this process exits. The agent deletes PodFile under the same lock, so a supervisor cannot start for
-	// a removed pod.
+	// Lock the pod until this process exits. This prevents a supervisor from starting for a removed pod, because the agent takes
+	// the same lock to delete PodFile.
 	lock, err := unix.Open(LockFile, unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -198,8 +198,8 @@ func (p *pod) orphans() iter.Seq[int] {
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Search below the supervisor and the pod's PID 1, if that exists. Never add PID 0: it would match unrelated processes,
-	// because a parent in another PID namespace appears as PID 0.
+	// The search starts from these processes. p.holder.pid is 0 if the pod has no PID 1. Never start from 0: unrelated processes
+	// have PPID 0 if their parent is in another PID namespace.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
@@ -460,13 +460,13 @@ const (
 	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod. It reduces the number of
 	// wakeups. It does not delay the fence, because POSIX timers have no slack.
 	TimerSlack = 10 * time.Millisecond
-	// EnvTimerSlack is the environment variable that gives a supervisor the timer slack for containers, in nanoseconds. If it is
-	// unset, containers inherit the supervisor's initial slack.
+	// EnvTimerSlack names an environment variable of the supervisor. It sets the timer slack of containers (see
+	// PR_SET_TIMERSLACK), in nanoseconds. If it is unset, containers inherit the slack that the supervisor started with.
 	EnvTimerSlack = "MUSTER_TIMER_SLACK"
 )
 
-// RuntimeEnv is the environment of the supervisor binary. It minimizes the Go runtime's footprint by using one CPU and a small
-// heap, and by disabling profiling and names for memory mappings.
+// RuntimeEnv is the environment of the supervisor binary. To save resources, it limits the Go runtime to one CPU and a small
+// heap. It also turns off profiling, and stops the runtime from labeling its memory mappings.
 var RuntimeEnv = []string{
 	"GOMAXPROCS=1", "GOGC=25",
 	"GODEBUG=containermaxprocs=0,updatemaxprocs=0,memprofilerate=0,profstackdepth=1,decoratemappings=0",
@@ -558,8 +558,8 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	// Send without blocking, because the exec server may be stuck. Otherwise blocked probes would use up all of the supervisor's
-	// connections (maxConns), and the agent could not connect to stop the container.
+	// Send without blocking, because the exec server may be stuck. With a blocking send, each exec probe would keep a connection
+	// to the supervisor open. After maxConns such probes, the agent could not connect to stop the container.
 	serr := net.ErrClosed
 	if err := rc.Control(func(fd uintptr) {
 		ctl.Control(func(to uintptr) {

@@ -87,8 +87,7 @@ func parseStat(b []byte) (Stat, error) {
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		// The environment may appear empty during execve. The kernel sets the field startcode at the end of that call, so 0 means
-		// that the call is in progress.
+		// During execve, the environment may wrongly appear empty. f[codeStart] reveals this case: it is 0 until execve completes.
 		s.hasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
@@ -192,8 +191,8 @@ func descendants(root int) iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// killUntilNone repeatedly scans for processes with the given function, and kills them. It reports whether all were gone within
-// the time limit. It requires two empty scans in a row, because a single scan can miss a process that is forking.
+// killUntilNone repeatedly calls find and kills the processes that it returns. It reports whether all were gone within the time
+// limit. It requires two empty results in a row, because a single call can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	for end, wait, none := time.Now().Add(limit), time.Millisecond, 0; ; {
 		found := false
@@ -216,7 +215,7 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	}
 }
 
-// maxEnviron limits how many bytes of a process's environment are searched.
+// maxEnviron limits how many bytes FindByEnv reads from a process's environment.
 const maxEnviron = 256 << 10
 
 // FindByEnv yields the live processes whose /proc/PID/environ contains any of the given NAME=VALUE entries. It cannot find
@@ -286,7 +285,7 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 const (
 	EnvPodUID = "MUSTER_POD_UID"
 	EnvPodDir = "MUSTER_POD_DIR"
-	// EnvSandbox shows which pod a process belongs to, if its container runs from an image. EnvPodDir cannot show that, because
+	// EnvSandbox is used to find a pod's processes in containers that run from an image. EnvPodDir cannot be used there, because
 	// it has the same value in all such containers.
 	EnvSandbox = "MUSTER_SANDBOX"
 )

@@ -43,8 +43,7 @@ type PodRecord struct {
 	Hostname, IP    string
 	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period. If the pod is stopped because its lease expires, the period is at most
-	// fence.MaxTermLead.
+	// Grace is the pod's termination grace period. When the node's lease expires, a fenced pod gets at most fence.MaxTermLead to stop.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
@@ -134,8 +133,8 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is the value of State.Changes just after the instance started. A State with a lower value may not show the instance
-	// yet. Change is set only in the response to [Client.Start].
+	// Change is the value of the counter State.Changes just after this instance started. The instance may be missing from a State
+	// whose counter is lower. Only the response to [Client.Start] sets this field.
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string
@@ -323,8 +322,10 @@ func (s *SupervisorRecord) Alive() bool {
 }
 
 // Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file. If a field occurs more
-// than once, readers use its last value. The two records that are written at start and at exit fit in one disk block, so readers
-// never see a partial write.
+// than once, readers use its last value.
+//
+// Write is called when the container starts and when it exits. Both records together fit in one disk block, so readers never see
+// a partial write.
 func (c *ContainerRecord) Write(podDir string) error {
 	var l recordWriter
 	l.str("name", c.Name)
@@ -412,7 +413,8 @@ func (s *SupervisorRecord) Kill() error {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(fd)
-	if !s.Alive() { // check after opening the pidfd, so that the pidfd cannot refer to a new process with this PID
+	// Check only after opening the pidfd. Otherwise, a new process could reuse the PID between the two steps and be killed.
+	if !s.Alive() {
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {

@@ -20,8 +20,9 @@ const maxOpenFiles = 1 << 20
 // initPrograms lists image entrypoints that must run as PID 1. For example, s6-overlay's /init refuses to run otherwise.
 var initPrograms = []string{"init", "s6-svscan", "tini", "tini-static"}
 
-// runSetup creates a container's mounts, starts its init process as a child of the supervisor, and exits. All privileged work
-// happens here. The init process keeps only the container's privileges, because the container can take control of it.
+// runSetup creates a container's mounts, starts the container's init process as a child of the supervisor, and exits. All
+// privileged work happens here. Code in the container could take control of the init process, so that process gets no extra
+// privileges.
 func runSetup(self, args []string) int {
 	if err := setUp(slices.Concat(self, []string{"exec"}, args)); err != nil {
 		text := err.Error()
@@ -74,15 +75,15 @@ func setUp(serverArgv []string) error {
 	return plan.start(state)
 }
 
-// planStart adds the last system calls that the init process makes before the command starts. They decide what happens to that
-// process when the supervisor dies. Then they wait until the supervisor allows the start.
+// planStart adds the last system calls that the init process makes before the command starts. The init process first configures
+// whether it dies with the supervisor. Then it waits until the supervisor allows the command to start.
 func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The command may be PID 1 only with IsolationFull, where the pod's outer PID namespace dies with the supervisor. Other
-		// modes rely on PR_SET_PDEATHSIG to kill the container. A command that is PID 1 could change that setting, as "tini -p"
-		// does.
+		// The container must die with the supervisor. A command that runs as PID 1 could prevent that by changing
+		// PR_SET_PDEATHSIG, as "tini -p" does. So the command may be PID 1 only with IsolationFull. In that mode, the pod's whole
+		// PID namespace dies with the supervisor.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init process must outlive the supervisor, so that the container's processes can still be found and killed
@@ -132,8 +133,8 @@ func (c *initConfig) chownOutput(child *syscallList) {
 	}
 }
 
-// isolate sets the hostname and creates the mounts. It leaves /proc to the forked child, because only the child is in the
-// container's PID namespace.
+// isolate sets the container's hostname and creates its mounts. /proc is mounted later by the container's init process, because
+// the calling process is outside the container's PID namespace.
 func (c *initConfig) isolate(child *syscallList) error {
 	if err := os.Chdir("/"); err != nil {
 		return err
@@ -183,8 +184,8 @@ func (c *initConfig) confine(child *syscallList) error {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
 	for n := range 64 {
-		// If the container uses a user namespace, drop a capability even if this process lacks it. The forked child gains all
-		// capabilities when it enters the namespace.
+		// Normally, only the capabilities that this process has need to be dropped. But a child that enters a user namespace
+		// gains all capabilities. In that case, also drop those that this process lacks.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
@@ -233,8 +234,8 @@ func (c *initConfig) switchUser(child *syscallList) {
 	child.add("switch to user "+strconv.Itoa(c.UID), unix.SYS_SETRESUID, c.UID, c.UID, c.UID)
 }
 
-// setCapabilities adds the system calls that limit the forked child to the capabilities that it would have after execve. These
-// are the bounding set for root, and the ambient set for other users.
+// setCapabilities adds system calls that drop capabilities in the forked child. As after execve, root keeps only the bounding
+// set, and other users keep only the ambient set.
 func (c *initConfig) setCapabilities(child *syscallList) error {
 	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
@@ -264,9 +265,9 @@ type program struct {
 	inherited []int
 }
 
-// openProgram opens the running binary, so that it can still be executed after pivot_root. A cgo build also needs the host's
-// dynamic loader and libraries, which an image lacks. openProgram finds them in maps, the content of /proc/self/maps, and opens
-// them too.
+// openProgram opens the running binary, so that it can still be executed after pivot_root. In a cgo build, it also opens the
+// host's dynamic loader and libraries, because the container image lacks them. Their paths come from the maps argument, which
+// must be the content of /proc/self/maps.
 func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
 	p = &program{argv: argv, env: os.Environ()}
 	p.inherit(initCtlFD)

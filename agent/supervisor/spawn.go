@@ -19,16 +19,16 @@ const (
 	IsolationFull Isolation = "full"
 	// IsolationUser gives each container PID, mount and UTS namespaces inside a user namespace that maps only the agent's user.
 	IsolationUser Isolation = "user"
-	// IsolationNone runs containers as plain processes, which are tracked as descendants of the container's init process. If that
-	// process is killed first, the others can be found only by their environment (see KillPod).
+	// IsolationNone runs containers as plain processes. A container consists of its init process and all descendants. If the init
+	// process is killed first, the descendants can be found only by their environment variables (see KillPod).
 	IsolationNone Isolation = "none"
 )
 
 // selfExe refers to the running binary, even if its file was replaced or deleted.
 const selfExe = "/proc/self/exe"
 
-// namespaces returns the attributes of the process that sets up a container. Except with IsolationNone, the process gets a new
-// mount namespace and the capabilities to change it.
+// namespaces returns the attributes for starting a container's setup process. That process gets a new mount namespace and may
+// change the mounts in it. With IsolationNone, it gets no new namespaces.
 func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setsid: true}
 	switch i {
@@ -49,9 +49,11 @@ func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	return attr
 }
 
-// TryImageCommand returns the arguments and process attributes for a test run of the supervisor binary. The run checks whether
-// images work, and prints a message only on failure. dir must be a new path in the data directory, and the caller must remove it
-// afterwards. Pass a zero IDRange if pods have no user namespace.
+// TryImageCommand returns arguments and process attributes for the supervisor binary. The resulting command checks whether this
+// node can run containers from images. It prints a message only on failure.
+//
+// dir must be a new path in the data directory, and the caller must remove it afterwards. Pass a zero IDRange if pods have no
+// user namespace.
 func (i Isolation) TryImageCommand(dir string, ids IDRange) ([]string, *syscall.SysProcAttr) {
 	return []string{"image", dir, string(i), strconv.Itoa(ids.First), strconv.Itoa(ids.Size)}, i.namespaces(&StartConfig{Image: &Image{}})
 }

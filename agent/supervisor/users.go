@@ -17,10 +17,11 @@ func (r IDRange) podMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{{ContainerID: 0, HostID: r.First, Size: r.Size}}
 }
 
-// hostPathMap returns the ID mapping for hostPath mounts. Here the field ContainerID means the ID on disk. The entries are:
+// hostPathMap returns the user and group ID mapping for hostPath mounts. In a mount's mapping, the ContainerID field is the ID on
+// disk. The entries are:
 //
-//   - The host's root user maps to an ID outside the pod's range. If it were unmapped, the kernel would deny writes to its
-//     directories, even with mode 0777.
+//   - The host's root user maps to an ID outside the pod's range. Without this entry, the kernel would deny writes to
+//     directories owned by root, even with mode 0777.
 //   - Non-root users have the same ID on disk as in the container.
 //   - The container's root user has the ID r.First on disk.
 func (r IDRange) hostPathMap() []syscall.SysProcIDMap {

@@ -14,7 +14,8 @@ import (
 // to two versions older or newer, and must not use features that they lack. A supervisor accepts any agent.
 const Version = 2
 
-// ImageVersion is the first version that supports StartConfig.Image. An older supervisor would run the command on the host's files.
+// ImageVersion is the first protocol version that supports StartConfig.Image. An older supervisor would ignore the image and run
+// the command on the host's file system.
 const ImageVersion = 2
 
 // OldestVersion is the oldest supervisor version that this build supports.
@@ -88,7 +89,7 @@ func writeFrame(w io.Writer, kind byte, body []byte) error {
 	return err
 }
 
-// readFrame reads exactly one frame. It must not read ahead, because the connection may then be passed to an exec server.
+// readFrame reads exactly one frame. It must not read ahead, because the connection may be passed to another process afterwards.
 func readFrame(r io.Reader) (frame, error) {
 	var h [headerSize]byte
 	if _, err := io.ReadFull(r, h[:]); err != nil {
@@ -128,7 +129,7 @@ func decodeError(b []byte) error {
 type StartConfig struct {
 	// Name is the container's name.
 	Name string
-	// Instance is the instance's ID, which consists of the Attempt number, "-" and a random suffix.
+	// Instance is the instance's ID. It consists of the restart count (Attempt), "-" and a random suffix.
 	Instance   string
 	Attempt    int32
 	Argv, Env  []string
@@ -161,7 +162,7 @@ type StartConfig struct {
 	StopSignal int
 	// TerminationLog is the path in the container at which TerminationFile is mounted. If it is empty, the file is not mounted.
 	TerminationLog string
-	// FallbackToLogs is copied to [ContainerRecord.FallbackToLogs].
+	// FallbackToLogs uses the end of the log as the termination message, if the container fails without writing such a message.
 	FallbackToLogs bool
 }
 

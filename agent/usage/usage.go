@@ -35,7 +35,7 @@ type Reading struct {
 	MemoryBytes int64
 }
 
-// Config provides the sources that a Meter reads in addition to the runtime.
+// Config configures a Meter.
 type Config struct {
 	// Node is the node's name. A hash of the name decides when in each interval the node measures, so that nodes do not all
 	// report at the same time.
@@ -94,8 +94,8 @@ func (m *Meter) Run(ctx context.Context) error {
 	}
 }
 
-// pause returns the time until the node's next scheduled measurement. If that measurement is less than half an Interval away, it
-// is skipped, because its CPU average would not be meaningful.
+// pause returns the time until the next usage measurement. It is at least half an Interval, because a CPU average over a shorter
+// time would not be meaningful.
 func (m *Meter) pause(now time.Time) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(m.cfg.Node))
@@ -136,7 +136,7 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	return 0, time.Time{}
 }
 
-// measure takes new readings and publishes the usage since the previous ones.
+// measure reads the CPU and memory counters, and publishes the usage since the previous call.
 func (m *Meter) measure(ctx context.Context) error {
 	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}}
 	now.at, now.containers = time.Now(), map[container.ContainerID]container.Usage{}
@@ -162,7 +162,7 @@ func (m *Meter) measure(ctx context.Context) error {
 			}
 			cur, uerr := m.runtime.Usage(ctx, c.ID)
 			if errors.Is(uerr, container.ErrNotFound) || errors.Is(uerr, container.ErrNotRunning) {
-				continue // the container exited after the listing
+				continue // the container exited after List returned
 			}
 			if uerr != nil {
 				err = cmp.Or(err, uerr) // report only the first error

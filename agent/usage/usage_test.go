@@ -57,7 +57,7 @@ func run(t *testing.T, r *containertest.Fake, name string) container.ContainerID
 	return c.ID
 }
 
-// next waits for a measurement newer than number *after, and stores the new number in *after.
+// next waits for the next measurement. *after is the sequence number of the previous one, and is updated by the call.
 func next(t *testing.T, m *Meter, after *uint64) spec.NodeUsage {
 	t.Helper()
 	u, n, err := m.Next(t.Context(), *after)

@@ -143,7 +143,7 @@ func same(t *testing.T, what string, ours, theirs uint64) {
 	}
 }
 
-// This test simulates cgroup v2 with regular files, and compares what both libraries read and write.
+// This test simulates cgroup v2 with regular files. It compares what muster and containerd's cgroups library read and write.
 func TestVersion2FilesMatchContainerd(t *testing.T) {
 	dir := t.TempDir()
 	mount := filepath.Join(dir, "cgroup")
@@ -176,7 +176,7 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 	}
 	createGroup("")
 	createGroup("/muster")
-	createGroup("/muster/8984b5214e72de0e") // the hash of the data directory
+	createGroup("/muster/8984b5214e72de0e") // the manager names its cgroup after a hash of the DataDir below
 	m, err := cgroup.New(cgroup.Config{DataDir: "/var/lib/of a test", Mountinfo: mountinfo})
 	if err != nil {
 		t.Fatal(err)
@@ -210,7 +210,7 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		t.Errorf("the OOM file has %q, %v; want %q", events, err, want)
 	}
 
-	// containerd must write the same values for the same limits.
+	// Apply the same limits with containerd's cgroup library. It must write the same values to the cgroup files as muster did.
 	wrote := map[string]string{}
 	files := []string{"cpu.weight", "cpu.max", "memory.max", "memory.swap.max", "pids.max"}
 	for _, name := range files {

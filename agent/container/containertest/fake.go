@@ -32,7 +32,7 @@ type Behaviour struct {
 	TermTakes time.Duration
 	// TermCode is the exit code after SIGTERM. The default is 143.
 	TermCode int32
-	// TermClean changes the default of TermCode to 0.
+	// TermClean makes the default exit code after SIGTERM 0 instead of 143.
 	TermClean bool
 	// Command, if set, is called as the container's command and returns its exit code. It overrides RunFor.
 	Command func(*Inside) int32

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 )
 
-// programs lists the suite's commands. newFake selects each behaviour by the command name.
+// programs lists the commands that the tests in containertest.Run start. newFake simulates each command based on its name.
 var programs = containertest.Programs{
 	Forever: []string{"forever"}, IgnoreTerm: []string{"stubborn"}, Fill: []string{"fill"},
 	Exit3: []string{"exit3"}, Missing: []string{"missing"},

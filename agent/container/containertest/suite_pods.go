@@ -24,7 +24,7 @@ func (s *suite) info(t *testing.T) container.Info {
 	return info
 }
 
-// ensure creates a pod from a copy of podCfg that f has modified.
+// ensure copies podCfg, lets f modify the copy, and creates a pod from the result.
 func (s *suite) ensure(f func(*container.PodConfig)) error {
 	cfg := podCfg
 	f(&cfg)

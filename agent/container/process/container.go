@@ -94,7 +94,8 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		// A host program runs outside the pod's user namespace. To access volumes, it also needs the host GID that g maps to.
+		// A container without an image runs a host program, outside the pod's user namespace. To access volumes, it also needs
+		// the host GID that g maps to.
 		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs {
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
@@ -129,8 +130,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. If the agent is not root, the container must run from an
-// image. Its root user then has capabilities inside its user namespace.
+// givesCapabilities reports whether the container can have capabilities. A container that runs from an image always can, at least
+// inside its user namespace. A host program can only if the agent is root and does not use IsolationUser.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
@@ -229,7 +230,8 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	// The container's exec server has exited. The container's init process starts a new one, so reconnect.
+	// EPIPE means that the process that serves exec requests in the container has exited. The container's init process restarts
+	// it, so reconnect.
 	if errors.Is(err, unix.EPIPE) {
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {

@@ -77,8 +77,8 @@ func connectError(err error) error {
 	return fmt.Errorf("%w: %w", container.ErrCannotConnect, err)
 }
 
-// dialInside opens a TCP connection in another network namespace. Only one goroutine enters the namespace, so DialTCP must create
-// the socket on that goroutine. DialTCP does so here, because it has no name to resolve and only one address to try.
+// dialInside opens a TCP connection in another network namespace. Only one goroutine enters the namespace, and the socket must be
+// created on that goroutine. The host must therefore be an IP address: with a name, Go may dial from other goroutines.
 func dialInside(ctx context.Context, ns netns.NsHandle, host string, port int) (conn *net.TCPConn, err error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() || port != int(uint16(port)) {

@@ -187,7 +187,7 @@ func TestInitOfAnImageIsProcess1(t *testing.T) {
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
 	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
 	b.until("the PID in the log", func() bool { return b.log(c.ID) != "" })
-	want := os.Geteuid() == 0 // if the agent is not root, PID 1 is always muster's own init process, which fencing needs
+	want := os.Geteuid() == 0 // without root, fencing requires muster's own init process to be PID 1
 	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); (pid == "1\n") != want || (name == "init\n") != want {
 		t.Errorf("the container's PID is %q, and an exec sees %q as process 1", pid, name)
 	}

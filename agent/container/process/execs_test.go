@@ -54,7 +54,8 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		c.Env = append(c.Env, "MUSTER_POD_UID="+b.ref.UID)
 	})
 	living := func() int { n, _ := podProcesses(t, b.ref.UID); return len(n) }
-	// Wait until the shell has replaced itself with sleep. Processes are found by their environment, which is empty during execve.
+	// Wait until the shell has replaced itself with sleep. During execve, podProcesses would miss the process, because its
+	// environment variables cannot be read.
 	b.until("the container's own program runs", func() bool {
 		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")

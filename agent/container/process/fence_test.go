@@ -118,10 +118,11 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 		t.Fatal(err)
 	}
 	b.until("the process to be suspended", func() bool { return sup.Stopped() })
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // too late: a suspended supervisor cannot postpone its kill timer
+	// Extending the lease has no effect now. A suspended supervisor cannot reset the timer that kills the pod.
+	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour)
 	b.until("the pod's death", func() bool { return b.listedPod().Dead })
-	// The container must not write after the lease deadline. Its last write should not be much earlier either. That second check
-	// has a wide margin, because a busy machine may stall the container.
+	// The container's last write must be shortly before the lease deadline. Allow it to be a few seconds early, because a busy
+	// machine may stall the container.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {
@@ -189,7 +190,7 @@ func TestThrottledContainerStopsQuickly(t *testing.T) {
 			all, err := group.Processes()
 			return err == nil && len(all) > 100
 		})
-		// Under this CPU limit, the processes would need more than ten seconds to exit.
+		// Set a very low CPU limit. Killed processes need CPU time to exit, which would take over ten seconds under this limit.
 		if _, err := groups(b.dir).MakePod(cgroup.PodName(b.ref.UID, b.ref.Epoch), cgroup.Limits{MilliCPU: 10}); err != nil {
 			t.Fatal(err)
 		}

@@ -43,17 +43,18 @@ func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	return all
 }
 
-// With full isolation and without hostIPC, a pod has a private /dev/shm. Its size is the same as in containerd. Its contents
-// count towards the containers' memory usage.
+// With full isolation and without hostIPC, a pod has a private /dev/shm. The size is containerd's default. Files in it count
+// towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
 	shmSize = 64 << 20
 )
 
-// shmMount returns the mount for /dev/shm, or nil if no mount is needed. It prefers the pod's private /dev/shm, and otherwise
-// uses the host's. A container that runs from an image gets the host's only if hostIPC is set. A host program gets no mount if
-// the data directory is inside /dev/shm, because the mount would hide it.
+// shmMount returns the mount for a container's /dev/shm, or nil if none is needed. It mounts the pod's private /dev/shm if one
+// exists, and otherwise the host's /dev/shm. There are two exceptions:
+//   - A container that runs from an image gets the host's /dev/shm only with hostIPC.
+//   - A container that runs a host program gets no mount if the mount would hide the agent's data directory.
 func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):

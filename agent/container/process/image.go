@@ -64,8 +64,8 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	return reason, err
 }
 
-// image protects a container's image from removal, and returns its description for the supervisor. It returns nil if the
-// container runs a host program.
+// image protects a container's image from removal, and returns what the supervisor needs to mount the image. It returns nil if
+// the container runs a program from the host instead of an image.
 func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image, error) {
 	switch {
 	case c.Image == "":

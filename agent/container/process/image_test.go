@@ -353,7 +353,8 @@ func TestImageEndsWithItsSupervisor(t *testing.T) {
 	b.sh("setsid /bin/sleep "+sleep+" & exec /bin/sleep "+sleep, asUser)
 	b.until("both sleeps", func() bool { return running("/bin/sleep", sleep) == 2 })
 	record := b.supervisor()
-	if err := errors.Join(b.Close(), record.Kill()); err != nil { // close the runtime so that it cannot kill the processes
+	// Close the runtime first. Otherwise, it could kill the container's processes itself when the supervisor dies.
+	if err := errors.Join(b.Close(), record.Kill()); err != nil {
 		t.Fatal(err)
 	}
 	b.until("the processes to exit", func() bool { return running("/bin/sleep", sleep) == 0 })

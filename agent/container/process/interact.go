@@ -111,9 +111,8 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal creates a pseudo-terminal. The argument ptmx is the path of the ptmx device, relative to the directory root. The
-// argument resolve contains flags for openat2(2). If a container has replaced the device with another file, terminal returns an
-// error.
+// terminal creates a pseudo-terminal by opening the device at filepath.Join(root, ptmx). The argument resolve contains RESOLVE_*
+// flags for openat2(2). The call fails if a container has replaced the device with another file.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -231,7 +230,7 @@ func (s *streams) readNonblocking(from *os.File, buf []byte) (n int, err error) 
 	return max(n, 0), err
 }
 
-// commandExited interrupts the goroutines that copy output and terminal sizes.
+// commandExited interrupts the goroutines that copy the command's output and resize its terminal.
 func (s *streams) commandExited() {
 	close(s.done)
 	for _, f := range s.outs {

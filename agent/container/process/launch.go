@@ -86,9 +86,8 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// startWithTimerSlack starts the supervisor command with the timer slack supervisor.TimerSlack. Timer slack is how long the
-// kernel may delay a timer. A new process inherits it from the thread that starts the process, so this function sets it on the
-// current thread.
+// startWithTimerSlack starts the supervisor and lets the kernel delay its timers by up to supervisor.TimerSlack. A new process
+// inherits this "timer slack" from its parent thread, so the function temporarily sets it on the current thread.
 //
 // Containers have a separate timer slack, which the supervisor receives in an environment variable.
 func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {

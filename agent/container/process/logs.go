@@ -146,7 +146,7 @@ func (l *logReader) advance() error {
 			return err
 		}
 	}
-	// Open the current log file before checking the old one. In this order, the check also detects a rotation between the two steps.
+	// Open the current log file first. If the log is rotated right after that, the check of the old file below still detects it.
 	if err := l.open(supervisor.LogFile); err != nil {
 		return err
 	}

@@ -32,18 +32,18 @@ type pod struct {
 	mu sync.Mutex
 	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
 	cached        []supervisor.ContainerRecord
-	cachedChange  int64  // the supervisor's change counter (State.Changes) for the cached state
-	latestChange  int64  // the highest value of that counter seen so far
+	cachedChange  int64  // the supervisor's State.Changes counter when the cache was filled
+	latestChange  int64  // the highest State.Changes that the supervisor has reported
 	invalidations uint64 // counts how often the cache was invalidated
-	refreshed     uint64 // the value of invalidations when the last refresh started
+	refreshed     uint64 // how many of those invalidations happened before the last cache refresh started
 	watched       bool
-	// seenRunning is when the supervisor was last found not to be suspended, for example by SIGSTOP.
+	// seenRunning is when the supervisor was last seen running. A supervisor that is suspended, as by SIGSTOP, does not count as running.
 	seenRunning time.Time
 
 	dead       bool
 	deadReason string
-	idle       map[string][]*supervisor.ExecConn // reusable exec connections, keyed by CONTAINER_INSTANCE
-	releases   map[string]func()                 // by container name; each function allows an image to be removed
+	idle       map[string][]*supervisor.ExecConn // reusable exec connections, keyed by "<container name>_<instance ID>"
+	releases   map[string]func()                 // by container name; each function ends the container's use of its image
 	messages   map[string]terminationMessage     // keyed by container name
 	// removing is a lock that is held while the pod's processes are being killed. A stuck process can block this indefinitely, so
 	// the lock is a channel, which lets a caller stop waiting.
@@ -126,7 +126,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		delete(r.pods, cfg.UID)
 		r.mu.Unlock()
 	} else {
-		p.watched = true // the empty p.cached is up to date, since there are no containers yet
+		p.watched = true // marks the empty cache as valid; the pod has no containers yet
 		r.watch(p)
 		wake.Notify(r.changes)
 	}
@@ -212,8 +212,10 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 
 var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running. It locks the directory and
-// deletes supervisor.PodFile first. A supervisor that is just starting then cannot read that file, and exits.
+// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running.
+//
+// A supervisor may be starting at the same time. To make it exit, removePodDir first locks the directory and deletes
+// supervisor.PodFile, which the supervisor needs.
 func (r *Runtime) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {

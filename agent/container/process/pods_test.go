@@ -54,8 +54,8 @@ func (b *fixture) runIn(ref container.PodRef, name, script string, change ...fun
 	return b.log(c.ID)
 }
 
-// removeOnCleanup makes the fixture's own runtime remove the pod when the test ends. The default cleanup uses a new runtime,
-// which would not remove the pod's cgroups.
+// removeOnCleanup removes the pod when the test ends, using b.Runtime. The fixture's default cleanup creates a new Runtime, which
+// would leave the pod's cgroups behind.
 func (b *fixture) removeOnCleanup() {
 	b.t.Cleanup(func() {
 		if err := b.RemovePod(context.Background(), b.ref); err != nil {
@@ -728,7 +728,8 @@ func TestLimitsAreEnforced(t *testing.T) {
 	limited := func(l container.Limits) func(*container.ContainerConfig) {
 		return func(c *container.ContainerConfig) { c.Limits = l }
 	}
-	for range 2 { // later instances of this container must not inherit these OOM kills
+	// Cause some OOM kills first. They must not affect the exit reason of later instances of this container.
+	for range 2 {
 		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 			Name: "memory", Argv: []string{"/bin/sh", "-c", "exec head -c 200m /dev/zero | tail"}, WorkingDir: "/", UID: -1, GID: -1,
 			Env: []string{"PATH=/usr/bin:/bin"}, Limits: container.Limits{MemoryBytes: 32 << 20},

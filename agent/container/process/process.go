@@ -50,7 +50,7 @@ type Config struct {
 	SupervisorArgv []string
 	// Isolation overrides the isolation of new pods. If it is empty, the strongest available level is used.
 	Isolation supervisor.Isolation
-	// Note is returned as Info.Note.
+	// Note is an optional sentence that explains a limitation of this node to the user. It is returned as Info.Note.
 	Note string
 	// Version is returned as Info.Version.
 	Version string

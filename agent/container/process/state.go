@@ -139,8 +139,8 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	return p.cached, nil
 }
 
-// changed caches the state that the supervisor sends after each change. Older supervisors send an empty state, which only
-// invalidates the cache.
+// changed caches the pod state that the supervisor sends after each change. Older versions of the supervisor send an empty state.
+// In that case, the cache is only marked as outdated.
 func (p *pod) changed(st supervisor.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -165,8 +165,7 @@ func (p *pod) cacheLocked(st *supervisor.State) {
 	}
 }
 
-// cacheValidLocked reports whether the cached state is current. This is the case if the supervisor is being watched, no newer
-// change is known, and the cache was refreshed after it was last invalidated.
+// cacheValidLocked reports whether the pod's cached state is up to date.
 func (p *pod) cacheValidLocked() bool {
 	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
 }
@@ -179,8 +178,8 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the cache as stale until it includes the given change. The argument is a value of the supervisor's counter
-// State.Changes. Older supervisors have no counter and report 0, which simply invalidates the cache.
+// expectChange marks the pod's cached state as stale until State.Changes reaches the given value. Older supervisors do not count
+// changes and always report 0. For that value, expectChange simply invalidates the cached state.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,7 +10,8 @@ import (
 )
 
 func TestStateIsCachedUntilInvalidated(t *testing.T) {
-	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir()) // the pod has no supervisor, so a cache miss returns an error
+	// On a cache miss, p.records asks the supervisor. This pod has no supervisor, so every miss returns an error.
+	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir())
 	want := func(containers int, when string) {
 		t.Helper()
 		recs, err := p.records(t.Context())

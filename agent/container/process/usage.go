@@ -68,8 +68,8 @@ func (l *procSnapshot) tree(root int) []supervisor.Stat {
 	return all
 }
 
-// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes exited processes,
-// because the kernel adds their time to the parent's WaitedCPU. The kernel does not do this if the parent ignores SIGCHLD.
+// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes processes that have
+// exited, unless their parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {

@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// maxSecrets is the maximum number of a pod's credentials that are tried on each server.
+// maxSecrets limits how many of a pod's image pull credentials are tried on each registry server.
 const maxSecrets = 32
 
 // Config has a node's registry settings. All are optional.
@@ -108,8 +108,8 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls pull with one server and credential after another, until a call succeeds. It also passes the tag or digest to
-// request. Mirrors are tried before the registry.
+// Try calls the pull function with different servers and credentials, until a call succeeds. The version argument is the image's
+// tag or digest. Mirrors are tried before the registry.
 //
 // On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries the
 // next credential only after an HTTP error below 500. After other errors, it skips to the next server.

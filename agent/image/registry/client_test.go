@@ -70,8 +70,8 @@ func secret(host, password string) container.DockerConfig {
 	return imagetest.DockerConfig(host, "ann", password)
 }
 
-// expect reads the manifest of app:1 twice with one registry Session. The expected text must appear in the manifest, or in the
-// error if reading fails.
+// expect fetches the manifest of the image app:1 twice, using the same registry Session. It checks that the manifest contains the
+// wanted text. If fetching fails, it checks the error message instead.
 func expect(t *testing.T, cfg Config, host, want string, secrets ...container.DockerConfig) {
 	t.Helper()
 	c, err := New(cfg)

@@ -30,8 +30,8 @@ func (c credential) id(host string) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", fields)))
 }
 
-// SecretIDs returns an ID for each credential in the given pull secrets. Session.SecretID has the same value when ref is pulled
-// with that credential.
+// SecretIDs returns an ID for each credential in the given pull secrets. Compare the IDs with Session.SecretID to find out
+// whether the image was pulled with one of these credentials.
 func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 	ring, _ := parseSecrets(secrets) // invalid secrets are reported later, by Client.Try
 	var ids []string

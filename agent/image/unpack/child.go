@@ -21,8 +21,8 @@ const (
 	maxPaddingBytes = 64 << 20
 )
 
-// init takes over the process if it was started as the child that unpacks layers. This package has few imports, so Go initializes
-// it early. The child therefore exits before any slow packages are initialized.
+// init checks whether this process was started to unpack layers. If so, it does that work and exits, and main never runs. Go
+// initializes this package early because it has few imports. The process thus avoids the slow initialization of other packages.
 func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return

@@ -33,8 +33,8 @@ type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added maps each path that this layer wrote, and each of its parent directories, to the tar entry type. Whiteouts must not
-	// delete these paths, because they apply only to lower layers.
+	// added maps each path that this layer wrote to its tar entry type. Parent directories are included. A whiteout applies only
+	// to lower layers, so it must not delete these paths.
 	added     map[string]byte
 	pathBytes int
 	// dirTimes stores the modification times of directories. They are applied last, because creating a file changes the time of
@@ -234,7 +234,9 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 			// Two errors are ignored. ENOTSUP means that the file system has no extended attributes. EPERM is returned for user.*
 			// attributes on symlinks and pipes.
 			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
-				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // no %w: ENOSPC here may not mean a full disk
+				// Do not wrap err. Callers would treat ENOSPC as a full disk, but here it can also mean that the attribute is
+				// too large.
+				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error())
 			}
 		}
 	}

@@ -15,8 +15,8 @@ const (
 	maxReserveInodes = 50_000
 )
 
-// CheckSpace returns syscall.ENOSPC if writing the given number of bytes in dir would leave too little free space. 10% of the
-// disk's bytes and inodes must stay free, but never more than maxReserveBytes and maxReserveInodes.
+// CheckSpace returns syscall.ENOSPC if writing the given number of bytes in dir would leave too little free space. At least 10%
+// of the disk's bytes and inodes must stay free. On a large disk, maxReserveBytes and maxReserveInodes are enough.
 func CheckSpace(dir string, bytes int64) error {
 	space, err := datadir.SpaceOf(dir)
 	if err != nil {

@@ -126,8 +126,8 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 // connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST if either end exists.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
 	mtu := uint32Attr(unix.IFLA_MTU, uint32(to.mtu))
-	// By default, the kernel allocates one queue per possible CPU at each end of the pair. These queues cost time and memory, and
-	// a veth does not use them.
+	// Request only one queue per direction. By default, each end of a veth pair gets one queue per possible CPU. The extra queues
+	// are not used, but cost time and memory.
 	transmit, receive := uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
 	// Derive the MAC address from the IP address, so that ARP caches stay valid when the IP address is reused.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
@@ -138,7 +138,7 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			mtu, transmit, receive, uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
-		// This optimization fails harmlessly if the kernel has no IPv6.
+		// Disabling IPv6 addresses is only an optimization. It fails harmlessly if the kernel has no IPv6.
 		newRequest("disable IPv6 addresses on link "+name, unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).bestEffort(),
 		newRequest("enable hairpin mode on link "+name, unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
@@ -152,7 +152,7 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		err = network.InNamespace(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
-		// Set the interface alias last. kernel.reuse treats a link without it as unfinished.
+		// Set the link's alias last, because the alias tells k.reuse that the setup is complete.
 		err = k.socket.do(newRequest("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), nameAttr, stringAttr(unix.IFLA_IFALIAS, a.String())))
 	}
 	if err != nil {
@@ -236,7 +236,8 @@ func (k *kernel) clean(n names) error {
 		}
 	}
 	if failed != nil {
-		return failed // keep the bridge: its interface alias holds the agent ID, which a retry needs
+		// Keep the bridge, so that the cleanup can be retried. A retry reads the agent's ID from the bridge's interface alias.
+		return failed
 	}
 	for _, l := range s.links {
 		_, pod := parseAlias(l.alias)

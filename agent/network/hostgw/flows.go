@@ -31,12 +31,12 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// The flow does not go to a current host port. If its target pod still exists, keep the flow, because it belongs to a
-	// Service's node port. If the pod is gone, the flow is stale.
+	// The destination port is not a host port now, but it may be a Service's node port. So the conntrack entry is stale only if
+	// it leads to a pod that no longer exists.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 
-// deleteStaleFlows deletes the conntrack entries that staleFlows matches.
+// deleteStaleFlows deletes the conntrack entries that send UDP traffic for a host port to an outdated destination.
 func (k *kernel) deleteStaleFlows(w *desired) error {
 	addresses, err := k.handle.AddrList(nil, netlink.FAMILY_V4)
 	if err != nil {

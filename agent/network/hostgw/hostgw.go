@@ -36,14 +36,14 @@ import (
 )
 
 const (
-	// checkInterval is how often Run checks whether anything has changed.
+	// checkInterval is how often Run looks for network changes that it must reconcile.
 	checkInterval = 3 * time.Second
 	// resyncInterval is how often Run reconciles even if nothing has changed.
 	resyncInterval = 30 * time.Second
 	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a whole burst of changes.
 	minPause = 200 * time.Millisecond
-	// maxRounds limits the rounds in one call of reconcile. Each round plans and applies steps. Several rounds may be needed,
-	// because some steps depend on earlier ones.
+	// maxRounds limits how many times one call of reconcile plans and applies changes. Once may not be enough, because some
+	// changes depend on earlier ones.
 	maxRounds = 4
 
 	maxFile = 8 << 20
@@ -58,8 +58,8 @@ var ErrPortTaken = errors.New("host port is taken")
 type Config struct {
 	// ID is a stable identifier of the agent, such as its instance ID. The names of all kernel objects are derived from it.
 	ID string
-	// Node identifies the node, and is unique across clusters. If the agent returns with another ID, it uses Node to find and
-	// remove the bridge, routes and rules of its old ID.
+	// Node identifies the node, and is unique across clusters. If Config.ID changes between runs, the agent uses Node to find and
+	// remove its old bridge, routes and rules.
 	Node string
 	// Path is the file in which the nodes' pod CIDRs and the pods' host ports persist across agent restarts.
 	Path string
@@ -96,12 +96,14 @@ type Network struct {
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
 
-	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
-	kernel            *kernel
-	links             map[string]alias     // pods' links by name; nil before the first reconcile
-	unclaimed         map[string]time.Time // by link name: when the link's pod was first seen without its address
-	ports             []portMapping        // host ports at the last reconcile
-	stale             bool                 // outdated conntrack entries may exist; true when the agent starts
+	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
+	kernel   *kernel
+	links    map[string]alias // pods' links by name; nil before the first reconcile
+	// unclaimed contains the links whose address no longer belongs to their pod. It maps the link name to the time when this
+	// was noticed.
+	unclaimed         map[string]time.Time
+	ports             []portMapping // host ports at the last reconcile
+	stale             bool          // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
 }
 
@@ -133,7 +135,7 @@ func New(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	return n, nil
 }
 
-// build is New without the netlink sockets.
+// build creates a Network without opening its netlink sockets.
 func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	if cfg.ID == "" || cfg.Path == "" || !cfg.Address.Is4() {
 		return nil, fmt.Errorf("id, path and an IPv4 address of the node are required, not %q, %q and %s", cfg.ID, cfg.Path, cfg.Address)
@@ -279,7 +281,7 @@ func (n *Network) Has(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := &n.state.Cluster
-	// If the cluster CIDR was changed, existing nodes keep pod CIDRs outside it.
+	// Check each node's pod CIDR too. After the cluster CIDR is changed, existing nodes keep their old pod CIDRs.
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
@@ -303,7 +305,8 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	podIPs := n.addresses.Pods() // read under n.mu: an outdated list would drop the ports of a new pod
+	// List the pods while holding n.mu. Otherwise a new pod could be missing from the list, and would lose its host ports.
+	podIPs := n.addresses.Pods()
 	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
 	delete(next, uid)
 	for other, theirs := range next {
@@ -452,8 +455,8 @@ func (n *Network) flowsDeleted(err error) error {
 	return err
 }
 
-// trackUnclaimed rebuilds n.links and n.unclaimed from the links in s. A link is unclaimed if its address is no longer allocated
-// to its pod. For each such link, it also stores in s how long this has been so.
+// trackUnclaimed rebuilds n.links and n.unclaimed from s.links. A pod's network link is unclaimed if its IP address is no longer
+// allocated to the pod. trackUnclaimed also records in s.links how long each link has been unclaimed.
 func (n *Network) trackUnclaimed(s *observed) {
 	podIPs := n.addresses.Pods()
 	now := n.now()

@@ -177,8 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a second pod that starts concurrently. Its Pods method calls the function in the other field once,
-// the first time that Network.mu is not locked.
+// racingAddresses simulates a second pod that starts concurrently. Its Pods method calls other() once, during the first call in
+// which Network.mu is not locked.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network
@@ -208,7 +208,7 @@ func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
 	if err := n.Publish("a", []Port{{"tcp", 80, 1}}); err != nil {
 		t.Error(err)
 	}
-	n.desired() // makes racingAddresses start pod b, if that did not happen during Publish
+	n.desired() // triggers c.other, unless Publish has already done so
 	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want those of both", ports)
 	}
@@ -278,7 +278,8 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		t.Errorf("no sync is due %v after the last", resyncInterval)
 	}
 	for i, p := range pods {
-		if i%2 == 0 { // the other links are deleted with their network namespaces
+		// Detach only half of the pods. The kernel deletes the links of the other pods together with their network namespaces.
+		if i%2 == 0 {
 			if err := h.net.Detach(p.ref); err != nil {
 				t.Error(err)
 			}

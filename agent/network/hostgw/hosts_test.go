@@ -595,9 +595,8 @@ func (s sender) answered() error {
 	return err
 }
 
-// flowsDeleted returns nil once the rules are up to date and the stale conntrack entries are deleted. Tests must not send packets
-// before then. A reply that arrives just after the deletion would create a new conntrack entry, which would misdirect later
-// packets.
+// flowsDeleted returns nil once the nftables rules are up to date and the stale conntrack entries are deleted. Tests must wait
+// for this before they send packets. Otherwise, a late reply could create a new conntrack entry that misdirects later packets.
 func (h *host) flowsDeleted() error {
 	if err := h.settled(); err != nil {
 		return err
@@ -610,8 +609,8 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a check that fails if the sender's packets still reach pod p. The check sends a packet, and then queries the pod
-// directly. The pod replies in order, so after the query it has also handled any earlier packet.
+// misses returns a check that fails if packets from s still reach pod p. The check sends a packet and expects no reply. To give
+// the pod time to reply, it waits for a second query that goes directly to the pod's IP. The pod answers packets in order.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
@@ -639,7 +638,8 @@ func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, 20*time.Second, client.answered)
-	h.allocator.Release("first") // the pod keeps running, so it replies if a stale conntrack entry still leads to it
+	// Release the pod's IP address, but keep the pod running. If a stale conntrack entry remains, the pod will still reply.
+	h.allocator.Release("first")
 	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, first))
 	if err := h.net.Publish("second", []Port{{"udp", 53, 53}}); err != nil {
@@ -661,7 +661,8 @@ func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	client := newSender(t, outsider, h.address+":53")
 	eventually(t, 20*time.Second, client.answered)
 	h.stop()
-	h.allocator.Release("a") // the pod keeps running, so it replies if a stale conntrack entry still leads to it
+	// Release the pod's address, but keep the pod running. A reply from the pod then reveals a stale conntrack entry.
+	h.allocator.Release("a")
 	table := &tableClient{ns: h.ns}
 	defer table.close()
 	if err := table.set(h.net.names.table, h.desired().rules()); err != nil {
@@ -889,7 +890,7 @@ func TestOldAgentsNetworkIsRemovedAfterItsLastPod(t *testing.T) {
 	must(t, reaches(outsider, h.address+":80", "192.0.2.99"))
 	link, err := h.handle.LinkByName(namesOf(h.name).link(podName("old", 1)))
 	if err == nil {
-		err = h.handle.LinkDel(link) // as the kernel would when the pod exits
+		err = h.handle.LinkDel(link) // simulate the pod's exit, at which the kernel deletes the link
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,8 @@ const (
 	// protocol is the routing protocol number of muster's routes. All agents use this number, and each agent recognizes its own
 	// routes by their metric.
 	protocol = 77
-	// staleAfter is how long a link is kept after its pod has lost its address. It gives a restarted agent time to adopt its pods.
+	// staleAfter is how long to wait before deleting a veth interface that belongs to no known pod. The delay gives a restarted
+	// agent time to find its running pods.
 	staleAfter = time.Minute
 )
 
@@ -53,11 +54,11 @@ type Port struct {
 type names struct {
 	// bridge is the name of the bridge interface.
 	bridge string
-	// pods is the prefix of the names of the pods' links.
+	// pods is the name prefix for the pods' network interfaces.
 	pods string
 	// table is the name of the nftables table.
 	table string
-	// metric is the metric of the agent's routes.
+	// metric is the priority of the IP routes that the agent adds.
 	metric int
 	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise change it when bridge ports are
 	// added or removed.
@@ -80,7 +81,7 @@ func (n names) link(pod string) string {
 	return n.pods + hex.EncodeToString(sum[:4])
 }
 
-// alias is stored as the interface alias of a pod's link, and identifies the pod.
+// alias identifies the pod that a network interface belongs to. It is stored in the kernel, as the interface's alias.
 type alias struct {
 	uid   string
 	epoch int64
@@ -100,8 +101,8 @@ func parseAlias(s string) (alias, bool) {
 	return a, err == nil && a.String() == s
 }
 
-// bridgeAlias is stored as the interface alias of a bridge. It identifies the agent and the node. If the agent's ID changes, the
-// node uses the alias to find its old bridge.
+// bridgeAlias identifies the agent and the node that own a bridge. It is stored as the bridge's interface alias. An agent whose
+// ID has changed uses the alias to find the node's old bridge.
 type bridgeAlias struct{ id, node string }
 
 // bridgeAliasOf returns the alias of an agent's bridge. The node's identifier is hashed to keep the alias short.
@@ -124,13 +125,13 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is the time since the link's pod lost its IP address. It is 0 while the pod has the address.
+	// unclaimed is how long ago the pod that uses this interface lost its IP address. It is 0 while the pod has the address.
 	unclaimed time.Duration
 }
 
 type address struct {
 	link string
-	net  netip.Prefix // includes the host bits
+	net  netip.Prefix // the IP address and its prefix length, such as 10.77.1.1/24
 }
 
 type route struct {
@@ -166,8 +167,8 @@ type rules struct {
 	attached []netip.Addr
 }
 
-// tags returns the expected nftables comment of each rule, in order. If the kernel's table has other comments, it is outdated or
-// was modified.
+// tags returns the comment that each nftables rule should have, in order. If the comments in the kernel differ, the nftables
+// table is outdated or was modified.
 func (r *rules) tags() []string {
 	var out []string
 	for _, rule := range []string{
@@ -380,7 +381,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 		}
 		through, ok := s.routeTo(n.Address, w.bridge)
 		switch {
-		case !ok: // skip a node without a route; our interface may be down
+		case !ok: // there is no route to the node, perhaps because the local interface is down; skip the node
 		case through.via.IsValid():
 			behind = append(behind, fmt.Sprintf("node %s (%s) is behind %s", n.Name, n.Address, through.via))
 		default:
@@ -432,7 +433,7 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a network of this machine that overlaps net. The link whose name is in the except parameter is ignored.
+// overlap returns a network of this machine that overlaps net. It ignores the network interface with the given name.
 func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
 		if a.link != except && a.net.Overlaps(net) {

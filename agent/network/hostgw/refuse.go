@@ -33,8 +33,8 @@ var (
 	}
 )
 
-// toUnattached matches packets for unused addresses in the node's pod CIDR, but only on this agent's bridge. The nftables rule
-// may outlive this agent, and a later agent may use the same pod CIDR on another bridge.
+// toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only on this agent's bridge, so that a
+// leftover rule cannot affect a later agent with the same CIDR.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
 	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
@@ -60,8 +60,8 @@ func isProtocol(number byte) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: []byte{number}}}
 }
 
-// routeViaNode makes a pod use the gateway to reach other pods on the same node. Packets that go directly over the bridge would
-// bypass the node's rules. The calling thread must be in the pod's network namespace.
+// routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go directly over the bridge would
+// bypass the node's nftables rules. The calling thread must be in the pod's network namespace.
 func routeViaNode(own netip.Prefix) error {
 	s, err := openSocket()
 	if err != nil {
@@ -83,7 +83,7 @@ func routeViaNode(own netip.Prefix) error {
 			nl.NewRtAttr(unix.RTA_DST, own.Addr().AsSlice()), nl.NewRtAttr(unix.RTA_GATEWAY, gateway)))
 }
 
-// attachedLocked returns the sorted addresses of the pods' links. The caller must hold kernelMu.
+// attachedLocked returns the sorted IP addresses of the pods that have a network interface. The caller must hold kernelMu.
 func (n *Network) attachedLocked() (ips []netip.Addr) {
 	for _, a := range n.links {
 		ips = append(ips, a.ip)
@@ -92,7 +92,8 @@ func (n *Network) attachedLocked() (ips []netip.Addr) {
 	return slices.Compact(ips)
 }
 
-// setAttached adds ip to attachedSet or removes it. A missing table is not an error, because the next reconciliation recreates it.
+// setAttached adds ip to the nftables set of this node's pod addresses, or removes it. A missing table is not an error, because
+// the next reconciliation recreates the table.
 func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) error {
 	set := &nftables.Set{Table: &nftables.Table{Family: nftables.TableFamilyIPv4, Name: table}, Name: attachedSet}
 	err := r.with(func(c *nft.Conn) error {
@@ -100,8 +101,8 @@ func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) er
 		if attached {
 			change = c.SetAddElements
 		}
-		// Exempt.Flush requires a transaction that changes something, but ip may already be in the set. Update a chain as well,
-		// because the kernel always counts that as a change.
+		// The Flush call below requires a transaction that changes something. Adding ip changes nothing if it is already in the
+		// set. So also update a chain, which the kernel always counts as a change.
 		c.AddChain(&nftables.Chain{Table: set.Table, Name: "forward"})
 		return errors.Join(change(set, addressElements(ip)), r.transactions.Flush(c))
 	})

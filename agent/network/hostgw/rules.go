@@ -46,7 +46,7 @@ func (r *tableClient) close() {
 	}
 }
 
-// read returns the table's content, or nil if the table is missing or has the wrong chains.
+// read returns the content of the named nftables table, or nil if the table is missing or has the wrong chains.
 func (r *tableClient) read(name string) (t *table, err error) {
 	err = r.with(func(c *nft.Conn) error {
 		t, err = readTable(c, name)

@@ -17,9 +17,9 @@ import (
 // OriginalDestination loads the destination address that a connection had before NAT. Rules that use it must be written with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}
 
-// Writer returns a write-only connection for rules that use OriginalDestination. That expression needs the key NFT_CT_DST_IP,
-// which google/nftables cannot combine with the direction "original". The connection therefore patches the key into each outgoing
-// rule, using the library's TestDial hook.
+// Writer returns a write-only connection for rules that use OriginalDestination. The library google/nftables cannot encode that
+// expression correctly. The connection therefore uses the library's TestDial hook to replace NFT_CT_DST with NFT_CT_DST_IP in
+// each outgoing rule.
 func (c *Conn) Writer() *nftables.Conn {
 	key := func(k uint32) []byte {
 		attr, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_CT_KEY, Data: binaryutil.BigEndian.PutUint32(k)}})

@@ -2,15 +2,15 @@ package nft
 
 import "sync"
 
-// Exempt counts nftables transactions that the Service proxy may ignore, because they do not affect its table. The zero value is
-// ready to use. Exempt is safe for concurrent use.
+// Exempt counts nftables transactions that are known not to affect the Service proxy's table. The proxy ignores them when it
+// checks for changes by other programs. The zero value is ready to use. Exempt is safe for concurrent use.
 type Exempt struct {
 	mu    sync.Mutex // held during Flush, so that count and the kernel's transaction counter change together
 	count uint32
 }
 
-// Flush commits the transaction of c and counts it. The transaction must change something, or the kernel does not count it.
-// Generation would then subtract too much, and so hide a change by another program.
+// Flush commits the transaction of c and increments e.count. The transaction must change something, because only then does the
+// kernel increment its own counter. Otherwise, [Exempt.Generation] could miss a change by another program.
 func (e *Exempt) Flush(c *Conn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -21,8 +21,8 @@ func (e *Exempt) Flush(c *Conn) error {
 	return err
 }
 
-// Generation is like [Conn.Generation], but subtracts the number of transactions that Flush has counted. If e is nil, nothing is
-// subtracted.
+// Generation returns the kernel's counter of nftables transactions, minus the transactions committed with e.Flush. If e is nil,
+// nothing is subtracted.
 func (e *Exempt) Generation(c *Conn) (uint32, error) {
 	if e == nil {
 		return c.Generation()

@@ -17,7 +17,7 @@ import (
 const (
 	// Chunk is the maximum number of set elements in one message. The limit is needed because a netlink attribute can be at most 64 KiB.
 	Chunk = 500
-	// socketBytes is the socket's buffer size, which allows transactions of about a million elements.
+	// socketBytes is the size of the netlink socket's buffer. It is enough for a transaction with about a million set elements.
 	socketBytes = 32 << 20
 	// BridgePrefix is the name prefix of muster's pod bridges.
 	BridgePrefix = "muster-"
@@ -94,7 +94,8 @@ func Port(register uint32) expr.Any {
 	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
 }
 
-// DNAT looks up the key at Register in a map, and translates the destination to the address and port that it finds.
+// DNAT rewrites a packet's destination to an address and port from the named nftables map. The lookup key must already be loaded
+// into Register.
 func DNAT(mapName string) []expr.Any {
 	return []expr.Any{
 		&expr.Lookup{SourceRegister: Register, SetName: mapName, IsDestRegSet: true, DestRegister: Register},

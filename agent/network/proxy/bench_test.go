@@ -27,7 +27,7 @@ func numbered(i, shift int) *spec.ServiceRoute {
 	return s
 }
 
-// withServices returns a stopped agent that has written n Services.
+// withServices starts an agent, lets it write the nftables rules for n Services, and stops it. It returns the stopped agent.
 func withServices(b *testing.B, n int) *agent {
 	a := newAgent(newMachine(b, "127.0.0.1"), newClusterID(), "10.96.0.0/16", nil)
 	var all []*spec.ServiceRoute
@@ -41,7 +41,7 @@ func withServices(b *testing.B, n int) *agent {
 
 // withKubeProxy is like withServices, but the rules are written by kube-proxy (see loadtest/peers/kubelet/kubeproxy).
 func withKubeProxy(b *testing.B, n int) *agent {
-	a := withServices(b, 1) // only needed for the route to the service CIDR
+	a := withServices(b, 1) // adds the route to the service CIDR; the Service itself is not needed
 	a.model.kernel.conn.FlushRuleset()
 	check(b, a.model.kernel.conn.Flush())
 	cmd := exec.Command(os.Getenv("MUSTER_KUBE_PROXY"))

@@ -211,10 +211,11 @@ func service(ip string, endpoints ...*machine) *spec.ServiceRoute {
 // agent runs a Proxy on a machine.
 type agent struct {
 	*machine
-	cfg     Config
-	cidr    netip.Prefix
-	proxy   *Proxy
-	model   *Proxy // a second Proxy that is not running; it gets the same updates, to compute the expected checksum
+	cfg   Config
+	cidr  netip.Prefix
+	proxy *Proxy
+	// model computes the expected checksum. It gets the same updates as proxy, but does not run.
+	model   *Proxy
 	stop    func()
 	problem atomic.Value
 	podNet  *hostgw.Network

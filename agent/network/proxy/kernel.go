@@ -24,12 +24,13 @@ import (
 )
 
 const (
-	// routeProtocol is the protocol number of the route to the service CIDR. The route's metric identifies the cluster (see owner).
+	// routeProtocol is the protocol number that marks muster's route to the service CIDR.
 	routeProtocol = 78
 	loopbackIndex = 1
 )
 
-// owner is a hash that identifies a cluster. It appears in the name of the cluster's nftables table, and is the metric of its route.
+// owner is a hash that identifies a cluster. It is part of the name of the cluster's nftables table. It is also used as the
+// metric of the route to the cluster's service CIDR.
 type owner int
 
 func ownerOf(cluster string) owner { return owner(crc32.ChecksumIEEE([]byte(cluster)) >> 1) }
@@ -38,8 +39,8 @@ func (o owner) table() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
 }
 
-// socket returns the address of an abstract Unix socket. One of the cluster's agents binds it, so that other clusters on this
-// machine can see that this cluster is still running.
+// socket returns the address of an abstract Unix socket that shows that this cluster is running. One of the cluster's agents
+// binds the socket. Other clusters on the same machine check it.
 func (o owner) socket() *net.UnixAddr {
 	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
 }
@@ -109,7 +110,7 @@ func (k *kernel) hasRules(chains []chain) (bool, error) {
 
 // subtract reads the named sets from the kernel. For each element that it finds, it decrements the element's count in d.
 func (k *kernel) subtract(d delta, sets ...string) error {
-	seen := map[element]bool{} // a listing can repeat elements while the kernel resizes a set
+	seen := map[element]bool{} // the kernel can return an element twice while it resizes a set
 	for _, name := range sets {
 		elements, err := k.conn.GetSetElements(k.sets[name])
 		if err != nil {
@@ -145,7 +146,7 @@ func (k *kernel) queueChain(c chain) {
 		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
-		// Run before the pod network's chains, because only the first matching NAT rule of a hook applies.
+		// Only the first matching NAT rule applies, so this chain must run before the chains of the pod network.
 		ch.Priority = new(*ch.Priority - 1)
 	}
 	k.tx.FlushChain(k.tx.AddChain(ch))

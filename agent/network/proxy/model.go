@@ -14,10 +14,10 @@ import (
 
 // A node port is open on every address of the node. For node ports, frontend.addr is therefore one of these placeholders.
 var (
-	// anyClient stands for connections to a node port from any client.
+	// anyClient is a placeholder address. It matches all connections to a node port, from any client.
 	anyClient = netip.IPv4Unspecified()
-	// externalClient stands for connections to a node port from outside the cluster. It is used only if those connections must go
-	// to endpoints on this node.
+	// externalClient is a placeholder address for node port connections that come from outside the cluster. It is used only if
+	// they must go to endpoints on this node, as with externalTrafficPolicy: Local.
 	externalClient = anyClient.Next()
 )
 
@@ -96,7 +96,8 @@ func (d delta) count(f frontend, b backend, n int) {
 
 func encodePort(port uint16) string { return string([]byte{byte(port >> 8), byte(port), 0, 0}) }
 
-// checksum is the sum of the hashes of a table's elements. It does not depend on the order of changes.
+// checksum is the sum of the hashes of all elements in an nftables table. The order in which elements are added or removed does
+// not matter.
 type checksum uint64
 
 func (d delta) checksum() (sum checksum) {

@@ -29,10 +29,10 @@ import (
 )
 
 const (
-	// auditInterval is how often the proxy checks for and repairs changes by other programs.
+	// auditInterval is how often the proxy checks its nftables rules, and repairs them if another program has changed them.
 	auditInterval = 2 * time.Second
-	// retryAfter is the pause after a failed write to nftables. Agents on one machine share a table, so the write can fail
-	// because another agent is ahead. The pause lets this agent catch up.
+	// retryAfter is the pause after a failed write to nftables. Agents on one machine share a table, and another agent may have
+	// written a newer Service update to it. The pause gives this agent time to receive that update too.
 	retryAfter = 100 * time.Millisecond
 	// maxFailures is how many times in a row Proxy.audit may fail before it replaces the whole nftables table. If the replacement
 	// also fails, the error is reported.
@@ -49,8 +49,8 @@ type Config struct {
 	Address func() netip.Addr
 	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
-	// Exempt counts the nftables transactions of the pod network. The proxy ignores those transactions, so that it does not check
-	// its whole table each time a pod starts. Exempt may be nil.
+	// Exempt lets the proxy ignore the nftables changes that the agent makes for the pod network. Without it, the proxy would
+	// check all its rules each time a pod starts. It may be nil.
 	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
@@ -71,7 +71,7 @@ type Proxy struct {
 
 	// Only Run uses the remaining fields.
 	kernel    *kernel
-	presence  *net.UnixConn // shows other clusters that this one is running; nil if another agent has bound the socket
+	presence  *net.UnixConn // tells other clusters on this host that this cluster is running; nil if another agent does that
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
@@ -90,8 +90,8 @@ func New(cfg Config, log *slog.Logger) *Proxy {
 	}
 }
 
-// Update queues a change to the Services. It is safe for concurrent use. In the first call, u.Full must be true. An update with
-// Full but without a CIDR removes all of the proxy's rules.
+// Update queues a change to the Services. It is safe for concurrent use. In the first call, u.Full must be true. If u.Full is
+// true and u.CIDR is unset, the proxy removes all of its rules.
 func (p *Proxy) Update(u spec.ServiceUpdate) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +118,9 @@ func (p *Proxy) Run(ctx context.Context) error {
 				continue
 			}
 			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
-				due = time.After(retryAfter) // wait: another agent on this machine may have written a newer update
+				// The agents on this machine share the nftables table, and another agent may have written a newer update. Wait
+				// before overwriting the table.
+				due = time.After(retryAfter)
 				continue
 			}
 		case <-due:
@@ -127,7 +129,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 }
 
-// idle reports whether the node needs no nftables table. A node without a pod network needs one only while a Service exists.
+// idle reports whether the proxy's nftables table is unnecessary. That is the case if no Service CIDR is known, or if the node
+// has neither a pod network nor a Service to proxy.
 func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
 
 // merge applies an update to the desired state and returns the changes that the table needs. It also reports whether conntrack
@@ -184,8 +187,8 @@ func (p *Proxy) applyPending() bool {
 	if p.idle() {
 		return !p.dirty
 	}
-	// The commit is likely to fail if other agents share the table, or if an earlier update is still unwritten. A failed commit
-	// takes milliseconds, so in these cases check first that the table has the expected checksum.
+	// A failed nftables commit takes milliseconds, so check the table's checksum first when a failure is likely. That is the case
+	// if other agents share the table, or if an earlier update has not been written yet.
 	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
 		return p.hasChecksum(p.sum)
 	}
@@ -197,8 +200,8 @@ func (p *Proxy) hasChecksum(sum checksum) bool {
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
 }
 
-// audit makes the nftables table and the route to the service CIDR match the desired state. It reads the whole table only if an
-// update is still unwritten or another process has changed nftables.
+// audit makes the nftables table match the desired state. It does the same for the route to the service CIDR. It reads the whole
+// table only if an update is pending, or if another process has changed nftables.
 func (p *Proxy) audit() (err error) {
 	if p.idle() && !p.dirty {
 		return nil
@@ -225,8 +228,8 @@ func (p *Proxy) audit() (err error) {
 	if err == nil && !p.idle() {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
-	// Delete stale conntrack entries, even if applyPending has already done so. It misses a connection whose first packet was
-	// passing through the kernel during the update.
+	// Delete stale conntrack entries again. The first cleanup, in applyPending, can miss a connection that was being opened
+	// during the update.
 	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}

@@ -136,7 +136,7 @@ func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
 	for range 25 {
 		now := time.Now()
 		if a := c.a.ask("tcp", web); time.Since(last) > 1900*time.Millisecond {
-			break // the test stalled for so long that the affinity may have expired
+			break // the test stalled for so long that the session affinity may have expired
 		} else if a.server != c.c.ip {
 			t.Fatalf("an active client moved: %v", a)
 		}
@@ -247,8 +247,8 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 	check(t, p.audit())
 	attach := func() error { return podNet.Attach(t.Context(), pod, c.a.path(), c.a.ip) }
 
-	// Empty the endpoints map in a transaction that the proxy ignores. The proxy will repair it only if something else makes it
-	// check its whole table.
+	// Damage the nftables table without the proxy noticing: empty the endpoints map in a transaction that the proxy ignores. The
+	// map then stays empty until the proxy checks the whole table.
 	p.kernel.conn.FlushSet(p.kernel.sets[endpointsMap])
 	check(t, p.cfg.Exempt.Flush(p.kernel.conn))
 	check(t, errors.Join(podNet.Detach(pod), attach(), p.audit()))
@@ -256,8 +256,8 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 		t.Fatal("restarting a pod caused a check of the whole table")
 	}
 
-	// Damage the table as another program would. Then repeat Attach, which has nothing left to change. The proxy ignores the
-	// transaction of Attach, but must still notice the damage.
+	// Damage the nftables table, as another program might. Then attach the pod again, which changes nothing. The proxy ignores
+	// transactions that attach pods, but it must still notice the damage.
 	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
 	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
 	c.n1.mustReach(web, c.c)
@@ -353,8 +353,8 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// Each rule draws a random index below its bound, so only rules with bound >= n can select the last of n endpoints.
-		// Compute the probability that all these rules draw an unused index.
+		// Each nftables rule picks a random index below its bound, and misses if no endpoint has that index. Only rules with
+		// bound >= n can pick the last endpoint. Compute the probability that all of them miss.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	endpointsMap = "endpoints"  // maps a frontend and an index to an endpoint
+	endpointsMap = "endpoints"  // maps a frontend (a Service address and port) and an index to an endpoint
 	nodePortsSet = "node_ports" // the frontends that are node ports
 	largeSet     = "large"      // the frontends with more than fewEndpoints endpoints
-	timeoutsMap  = "timeouts"   // maps a frontend with session affinity to its rememberChain
+	timeoutsMap  = "timeouts"   // maps a Service address to the chain for its session affinity timeout
 	clientsMap   = "clients"    // for session affinity: the endpoint of each client and destination; filled by the kernel
-	checksumSet  = "checksum"   // the checksum of all sets above except clientsMap
+	checksumSet  = "checksum"   // stores a checksum of the sets and maps above, except clientsMap
 
 	// rememberChain is the format for the names of the chains that record session affinity in clientsMap. There is one chain per
 	// affinity timeout, and %d is that timeout in seconds.
@@ -27,7 +27,7 @@ const (
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
-	// fewEndpoints is the most endpoints that a small Service has. Connections to a small Service pass through fewer rules; see balance.
+	// A Service with at most fewEndpoints endpoints counts as small. Its connections pass through fewer rules; see [balance].
 	fewEndpoints = 8
 
 	reg = nft.Register
@@ -74,12 +74,12 @@ var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
 	// dialed loads the packet's destination address, protocol and port into registers, as the key for a lookup.
 	dialed = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
-	// originallyDialed is like dialed, but loads the address and port from before DNAT.
+	// originallyDialed is like [dialed], but loads the destination that the packet had before DNAT.
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort returns a copy of the given rule, which must be dialed or originallyDialed. The copy loads the placeholder instead of
-// the packet's destination address, because node ports are stored under a placeholder address.
+// nodePort returns a rule that loads the lookup key of a node port. In that key, a placeholder replaces the packet's destination
+// address. The argument load must be one of the variables [dialed] and [originallyDialed].
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
@@ -149,13 +149,15 @@ func balance(name string, frontend rule) []chain {
 	return []chain{large, {name, nil, rules}}
 }
 
-// bounds returns the upper bounds of the random indexes that balance draws, in decreasing order. If a frontend has at most
-// maxEndpoints/4 endpoints, each endpoint gets an equal share of the connections, within 1%.
+// bounds returns the upper bounds for choosing a random endpoint index, in decreasing order. The function balance creates one
+// rule per bound. With up to maxEndpoints/4 endpoints, each endpoint gets an equal share of the connections, within 1%.
 func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
 	}
-	return append(out, 1) // try index 0 twice, because a lookup can miss an endpoint that is being replaced
+	// A bound of 1 always selects the first endpoint. Try it twice, because a lookup can miss an endpoint that is being
+	// replaced.
+	return append(out, 1)
 }
 
 // remember returns the session affinity rules. They record which endpoint a client was sent to, or restart the timeout of that record.

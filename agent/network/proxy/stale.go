@@ -19,8 +19,8 @@ type staleFilter struct {
 	local map[netip.Addr]bool
 }
 
-// resolve returns the endpoints among which the rules choose when a client connects to f. It returns false if f is neither in the
-// service CIDR nor a node port.
+// resolve returns the endpoints to which nftables may forward a client that connects to f. It returns false if f is neither in
+// the service CIDR nor a node port.
 func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
 	if s.cidr.Contains(f.addr) {
 		return s.frontends[f], true
@@ -52,7 +52,7 @@ func addrOf(ip []byte) netip.Addr {
 	return addr.Unmap()
 }
 
-// sweep deletes stale session affinity records and conntrack entries. They would never expire as long as their client keeps sending.
+// sweep deletes stale session affinity records and conntrack entries. They do not expire while the client keeps sending packets.
 func (p *Proxy) sweep() error {
 	addresses, err := p.kernel.ip.AddrList(nil, netlink.FAMILY_V4)
 	if err != nil {

@@ -2,5 +2,5 @@
 
 package embedded
 
-// Binary is empty in this build.
+// Binary is empty, because this build does not embed the supervisor.
 var Binary []byte
