@@ -32,7 +32,8 @@ import (
 
 func (r *run) buildLeases() (err error) {
 	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
-	// With an external etcd, another coordinator may take over, so renewals must check that this one is still active.
+	// With an external etcd, another coordinator may take over. Each lease renewal must therefore check that this coordinator is
+	// still active.
 	if r.claim != nil {
 		cfg.Certain = r.claim.Valid
 	}

@@ -31,7 +31,8 @@ import (
 // maxGrace is the largest allowed Config.AgentGrace.
 const maxGrace = time.Hour
 
-// Heap lets the process tune its memory management for the coordinator's start-up, when the heap grows quickly.
+// Heap is notified when the coordinator's start-up begins and ends. The heap grows quickly during that time, so an implementation
+// may tune memory management for it.
 type Heap interface {
 	// BeginStartup is called before the store is loaded, with the size of the database file in
 	// bytes. The size is 0 for a new or external store.

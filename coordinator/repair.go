@@ -49,7 +49,8 @@ func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	}
 }
 
-// saveKey writes the encryption key for Secrets to disk if it is newly generated. It fails if the store already contains Secrets.
+// saveKey writes a newly generated encryption key to disk. It fails if the store already contains Secrets, because they need the
+// old key. It does nothing if the key is not new.
 func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	if !key.New() {
 		return nil

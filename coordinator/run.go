@@ -59,9 +59,10 @@ type run struct {
 
 	// group runs the goroutines of the components.
 	group *errgroup.Group
-	// work is the context of the components. It outlives a shutdown request, so that leases can still be extended.
+	// work is the context in which the coordinator's components run. A shutdown request does not cancel it immediately, because
+	// the coordinator must first extend the nodes' leases.
 	work context.Context
-	// starting is the context of the start-up steps. It is canceled by a shutdown request, or together with r.work.
+	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when the context "work" ends.
 	starting context.Context
 	// stop cancels r.work.
 	stop     context.CancelFunc
@@ -71,7 +72,7 @@ type run struct {
 	codec     wire.Codec
 	db        *etcd.Store
 	claim     *serving.Claim // the exclusive right to use an external etcd; nil with the embedded etcd
-	store     store.Store    // same data as db; with an external etcd, writes fail once another coordinator is active
+	store     store.Store    // accesses db, but writes fail after another coordinator has taken over an external etcd
 	cache     *store.Cache
 	fleet     *fleet.SharedIndex
 
@@ -191,7 +192,7 @@ func (r *run) startWorkers() error {
 
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
-	// These calls fail only if start-up is interrupted, which awaitShutdown handles.
+	// These calls fail only if start-up is interrupted. awaitShutdown handles that case.
 	_ = r.endpoints.Wait(r.starting)
 	_ = r.sessions.Wait(r.starting)
 	indexing.Wait()

@@ -60,7 +60,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
-	// Unauthenticated peers can only join the cluster or log in. Either operation is a single call of less than 2 KiB.
+	// Unauthenticated clients can only join the cluster or log in. Each takes one request of less than 2 KiB, so the limits are low.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),

@@ -162,7 +162,8 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The handshake should wait at most 2 s. The timeout allows for a busy machine, but is still shorter than the lease TTL of 10 s.
+	// The fake agents should delay this handshake by at most 2 s. Allow 8 s in case the machine is busy. That is still shorter
+	// than the lease TTL of 10 s.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
 	conn := dial(t, address, identity.AgentTLS(authority.CA(), nil))
@@ -190,8 +191,7 @@ func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		silent = append(silent, tcp, secure)
-		// The server accepts connections in order. Once this call succeeds, the server has therefore also accepted the silent
-		// connections.
+		// The server accepts connections in order. So once Join succeeds, the server has also accepted the two idle connections above.
 		conn := dial(t, address, identity.ClientTLS(authority.CA(), nil))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{}); err != nil {
 			t.Fatal(err)

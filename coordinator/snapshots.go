@@ -43,8 +43,8 @@ func (r *run) startSnapshots() error {
 	})
 }
 
-// checkSnapshotSpace fails if a snapshot of size bytes in dir would leave less than minFreeBytes on the disk of storeDir. If that
-// disk filled up, the coordinator would stop. The space on other disks is not checked.
+// checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than minFreeBytes on the store's disk. The
+// coordinator would stop if that disk filled up. If dir is on another disk, its free space is not checked.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

@@ -86,14 +86,14 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
 	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
-	// Another coordinator may have renewed node leases until this moment. Reset the clock behind r.now, so that the time spent
-	// waiting does not count toward lease expiry.
+	// Restart the clock that measures lease expiry. The time spent waiting must not count, because another coordinator may have
+	// renewed node leases during that time.
 	r.start = time.Now()
 	return err
 }
 
-// openStore starts the embedded etcd, unless the coordinator uses an external etcd. It runs after the ports are opened. A port
-// conflict therefore stops the coordinator before etcd logs any messages.
+// openStore starts the embedded etcd, unless the coordinator uses an external etcd. Call it after opening the coordinator's
+// ports, so that etcd's log output cannot hide an error about a port conflict.
 func (r *run) openStore() (err error) {
 	if r.claim != nil {
 		r.store = r.claim.Store()
@@ -125,7 +125,7 @@ func (r *run) startCache() error {
 	case <-r.starting.Done():
 		return errInterrupted
 	}
-	// Old etcd versions may have filled the cache with stale data. Wait until it has all writes of earlier coordinators.
+	// Old etcd versions may return stale data. Wait until the cache has all writes of earlier coordinators.
 	if r.claim != nil && r.cache.Wait(r.starting, r.claim.Revision()) != nil {
 		return errInterrupted
 	}

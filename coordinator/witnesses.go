@@ -53,10 +53,10 @@ func memberStates(m *membership.Membership) func() map[string]string {
 // ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses selects live agents to check a silent node. limit is their maximum number. It prefers agents outside the node's zone.
+// chooseWitnesses selects live agents to check a silent node, up to the given limit. It prefers agents outside the node's zone.
 //
-// The choice uses consistent hashing of node and round. This spreads the requests over many agents after a large outage. It also
-// keeps the choice stable while other members join or leave.
+// The choice uses consistent hashing of the node's name and the round number. This spreads the checks over many agents after a
+// large outage. It also keeps the choice stable while other members join or leave.
 func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
 		sameZone bool
@@ -92,9 +92,9 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers removes the gossip members on the coordinator's machine, because they share the coordinator's network
-// faults. It modifies the slice in place. guard is the guard address of the node to check. If that node is also on the
-// coordinator's machine, no members are removed.
+// independentMembers filters the possible witnesses for a node, in place. It removes those on the coordinator's machine, because
+// they share the coordinator's network faults. It removes none if the node itself is on that machine. The guard argument is the
+// address of the node's guard.
 func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members

@@ -39,7 +39,7 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 			same++
 		}
 	}
-	if same > 10 { // by chance, two rounds may hash to the same witnesses
+	if same > 10 { // a few nodes may get the same witnesses twice by chance
 		t.Errorf("%d of 100 nodes get the same witnesses in the next turn", same)
 	}
 	for name, n := range asked {

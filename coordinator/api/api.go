@@ -58,7 +58,8 @@ type Sessions interface {
 	Connected(node string) bool
 	// Ask sends a request to a node's agent and calls receive for each part of the response.
 	Ask(ctx context.Context, node string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error
-	// Exec is like Ask, but for interactive requests. It also forwards the messages from the input channel to the agent.
+	// Exec sends an interactive request to a node's agent. It works like the Ask method, and also forwards the messages from the
+	// input channel to the agent.
 	Exec(
 		ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
 	) error

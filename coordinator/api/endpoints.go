@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// endpointsService implements the API for Endpoints. Reads use the computed endpoints in Deps.Endpoints. Endpoints that users
-// write are saved in the store.
+// endpointsService implements the API for Endpoints. Reads return the endpoints that the coordinator has computed. Writes go to
+// the store.
 type endpointsService struct{ resource }
 
 func (a *API) selectsPods(namespace, service string) bool {

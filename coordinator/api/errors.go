@@ -53,7 +53,7 @@ var (
 	ErrImageNotFound = errors.New("image not found")
 	// ErrImageInUse is an agent's response if it cannot remove an image because a pod uses it.
 	ErrImageInUse = errors.New("image is in use")
-	// ErrImageFailed means that an image operation on a node failed for another reason.
+	// ErrImageFailed means that an image operation on a node failed, and no more specific error applies.
 	ErrImageFailed = errors.New("image operation failed")
 	// ErrTooManySnapshots means that the limit of concurrent snapshots is reached.
 	ErrTooManySnapshots = errors.New("too many snapshots at a time")

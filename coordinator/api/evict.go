@@ -51,10 +51,10 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict tries once to evict a pod. retry is true if it failed because of a concurrent write.
+// evict tries once to evict a pod. The result retry is true if the eviction failed because of a concurrent write.
 //
-// Each disruption budget has a stored counter, which an eviction increments with a compare-and-swap. Concurrent evictions under
-// the same budget therefore conflict, and so each one takes all earlier evictions into account.
+// Each disruption budget has a stored counter, which an eviction increments with a compare-and-swap. If two evictions use the
+// same budget concurrently, one of them fails and must check the budget again.
 func (s *podService) evict(
 	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
 ) (done musterv1.Eviction, retry bool, err error) {
@@ -124,7 +124,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
 	case p.RunsOnce() && p.Started():
-		// The pod must not run again, so it needs no other node. It becomes Failed after the eviction.
+		// This pod may run only once, so it becomes Failed after the eviction. There is no need to find another node for it.
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {

@@ -119,8 +119,8 @@ func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.P
 	}
 }
 
-// probesEnded compares a pod in v with its earlier state, original, and explains why its probes have stopped. why is "" if they
-// are still running. If the pod has no node now, why is "" and unbound is true.
+// probesEnded explains why a pod's probes have stopped, or returns "" if they are still running. It compares the pod's original
+// state with the current state in v. If the pod has no node now, it returns "" and sets unbound to true.
 func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
 	p, ok := fleet.LookupPod(v, original.Key())
 	if !ok || p.UID != original.UID {

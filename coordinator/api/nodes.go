@@ -231,10 +231,10 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings removes the old bindings on a deleted node, which track pod instances that may not have stopped yet. It does
-// so only for the pods of Deployments.
+// deleteOldBindings stops tracking the earlier pod instances that may still run on a deleted node. It does so only for the pods
+// of Deployments.
 //
-// A pod without an owner keeps its old binding until a user releases it. Such a pod may still be running behind a network
+// A pod without an owner keeps its old binding until a user releases the pod. Such a pod may still be running behind a network
 // partition, and its replacement would have the same name.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
@@ -259,13 +259,14 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 	return nil
 }
 
-// undeleteTimeout limits the work after a node's deletion is committed. This includes restoring the node if a pod was bound to it
-// at the last moment.
+// undeleteTimeout is the timeout for the steps that follow the deletion of a node. One of them restores the node if a pod was
+// bound to it during the deletion.
 const undeleteTimeout = 10 * time.Second
 
-// undelete restores a deleted node, because a pod was bound to it during the deletion. It adds its writes to t, which must undo
-// the revocation of the node's certificate. It changes nothing if the agent has already joined again. It returns ErrNodeInUse
-// unless the store fails.
+// undelete restores a deleted node. It is called if a pod was bound to the node during the deletion. The transaction t must
+// already contain the writes that make the node's certificate valid again. Nothing is written if the agent has joined again.
+//
+// On success, undelete returns ErrNodeInUse, to report that the deletion failed.
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}

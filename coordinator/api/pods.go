@@ -104,7 +104,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
-			// Deps.Fleet may be ahead of the revision at which the watch starts. That is harmless, because the watch also
+			// The pod index may be newer than the revision at which the watch starts. That is harmless, because the watch also
 			// receives all changes after that revision.
 			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, p := range f.Pods {

@@ -27,7 +27,8 @@ type resource struct {
 	warn func(spec.Object) []spec.FieldError
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// afterWrite completes the response of a successful Create or Update, even in a dry run. For a new object, old is nil.
+	// afterWrite adds data to the response after a successful Create or Update. It is also called in a dry run. For a new object,
+	// old is nil.
 	afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
 	// reserve fills in values that the cluster allocates, such as a Service's IP address. The returned function is called with
 	// the result of the write.
@@ -97,7 +98,7 @@ func (r *resource) get(_ context.Context, req kind.Request) (resp kind.Response,
 	return kind.Response{Object: r.toProto(v, object, revision)}, nil
 }
 
-// matchesName reports whether n has the namespace and the name in a request's filter. An empty field matches everything.
+// matchesName reports whether n matches req.Namespace and req.Name. An empty field matches everything.
 func matchesName(req kind.Request, n spec.ObjectName) bool {
 	return (req.Namespace == "" || req.Namespace == n.Namespace) && (req.Name == "" || req.Name == n.Name)
 }

@@ -170,7 +170,7 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 func TestAConfigMapThatCanNotBeReadIsReplacedOrDeleted(t *testing.T) {
 	w := serve(t)
 	ctx, c := t.Context(), musterv1.NewConfigMapServiceClient(w.conn)
-	for _, name := range []string{"a", "b"} { // the store returns such placeholders for ConfigMaps that it cannot decode
+	for _, name := range []string{"a", "b"} { // imitate the placeholder that the store returns for a ConfigMap that it cannot decode
 		w.put(store.Key{Family: store.ConfigMaps, Namespace: "default", Name: name}, &spec.ConfigMap{
 			Meta: spec.Meta{Namespace: "default", Name: name, Annotations: map[string]string{spec.AnnotationUnreadable: "invalid"}},
 		})

@@ -59,7 +59,7 @@ func (a *API) UpgradeServices(ctx context.Context) {
 		if s := rec.Value.(*spec.Service); s.Spec.Type == "" && ctx.Err() == nil {
 			s = s.Clone()
 			spec.DefaultService(s)
-			// A conflict is harmless: a concurrent update of the Service also allocates a cluster IP.
+			// Ignore a conflict. It means that another request has updated the Service, and that update also allocates a cluster IP.
 			if _, err := services.write(ctx, s, rec.Revision, false); err != nil && !errors.Is(err, store.ErrConflict) {
 				a.deps.Log.Warn("service has no cluster IP until it is applied again", "service", s.Key(), "err", err)
 			}

@@ -30,8 +30,8 @@ type watcher struct {
 	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
 	// as the changed record.
 	//
-	// The last argument contains the objects that the client has received. It is nil in a resumed watch, because the server does
-	// not know what was sent before.
+	// The last argument contains the objects that the client has received. It is nil if the client resumed an earlier watch,
+	// because the server does not remember what that watch sent.
 	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
@@ -125,8 +125,8 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 			}
 			seen[name] = true
 			if resumed && sent[name] == nil && matchesName(req, name) {
-				// The client may have received the object before it resumed the watch. A placeholder makes the change MODIFIED
-				// or DELETED.
+				// The client may have received the object before it resumed the watch. Mark the object as already sent, so that
+				// the change is reported as MODIFIED or DELETED.
 				sent[name] = w.kind.NewMessage(name)
 			}
 			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {

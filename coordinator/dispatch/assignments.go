@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// sendPods sends an agent its assignments, the restart limiter's permits for those pods, and the images to pull as a standby node.
+// sendPods sends an agent its assignments, the restart limiter's decisions for those pods, and the images to pull in advance.
 func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	if err := d.sendAssignments(stream, s, full); err != nil {
 		return err
@@ -59,8 +59,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
-		// A pod that must run only once may have started although its stored status does not say so. That can happen if the
-		// agent's data directory was lost, or if the store was restored from a snapshot.
+		// Some pods must not run a second time. Their stored status can miss a start if the agent lost its data directory, or if
+		// the store was restored from a snapshot. In these cases, assume that the pod has started.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)
@@ -137,8 +137,8 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// assigned returns the pods that the session's node should run, according to v. It considers only pods that are in d.byNode or
-// were already sent. d.byNode may lag behind v, so call waitIndexed first if the list must be complete.
+// assigned returns the pods that the session's node should run, according to v. It considers only the pods in the index d.byNode
+// and the pods already sent to the agent. The index may be older than v. To get a complete list, call waitIndexed first.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {

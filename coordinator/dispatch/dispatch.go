@@ -69,7 +69,7 @@ type Authority interface {
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
 	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert []byte, err error)
-	// Review checks that the caller is a node and that the token is a valid viewer token.
+	// Review validates a bearer token that a node has received. The caller must be a node, and the token must have the role "viewer".
 	Review(ctx context.Context, token string) error
 	// Caller returns the node name in the caller's certificate. It fails if the certificate is revoked.
 	Caller(ctx context.Context) (node string, err error)
@@ -92,8 +92,8 @@ type Deps struct {
 	Authority Authority
 	// Registry keeps track of the open sessions. If it is nil, New creates a registry.
 	Registry *Registry
-	// Restored decides which pods may be sent to agents after a restore from a snapshot, when the stored bindings may be out of
-	// date. It may be nil.
+	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
+	// date. Restored may be nil.
 	Restored *restored.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
@@ -162,7 +162,7 @@ func (d *Dispatch) Run(ctx context.Context) error {
 	return nil
 }
 
-// rebuild refills d's indexes of pods and nodes from v. In parallel, it refills Deps.Probes.
+// rebuild recomputes the indexes of pods and nodes, and the list of probes in Deps.Probes, from a snapshot of the store.
 func (d *Dispatch) rebuild(v *store.View) {
 	var declaring sync.WaitGroup
 	declaring.Go(func() { d.declareAllProbes(v) })
@@ -233,8 +233,8 @@ func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
 }
 
-// shouldRun reports whether a bound pod should be sent to its node. It is false if the pod has stopped, or must still wait after
-// a restore from a snapshot.
+// shouldRun reports whether a bound pod should be sent to its node. A stopped pod is never sent. A pod that was restored from a
+// snapshot waits until its node confirms that it still has the pod.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
@@ -316,7 +316,8 @@ func (d *Dispatch) apply(changes store.Changes) {
 				d.wakeLocked(d.bound[name])
 			}
 		case store.Config:
-			if c.Key == restored.Key { // pods that had to wait after a snapshot restore may now be ready to send
+			// Some assignments are delayed after a snapshot restore. The sessions may now be able to send them.
+			if c.Key == restored.Key {
 				for _, s := range d.sessions {
 					s.wake()
 				}

@@ -331,7 +331,7 @@ func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	if took := time.Since(begun); took < openSlotTimeout/2 {
 		t.Errorf("session opened after %v, want a wait for the slot timeout of %v", took, openSlotTimeout)
 	}
-	// Each slot of the semaphore is released by a separate timer, so wait until all slots are free.
+	// The slots of the semaphore w.d.opening time out at slightly different moments, so poll until all are free.
 	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d slots are still in use", len(w.d.opening))

@@ -13,7 +13,7 @@ import (
 // number is called a handle. A session never reuses a handle.
 type handles struct {
 	last uint32
-	pods []handleRange // sorted by their first handle
+	pods []handleRange // sorted by handleRange.first
 }
 
 // handleRange contains the consecutive numbers that identify the probes of one pod. Each container gets one number per kind of
@@ -45,8 +45,9 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find returns the range that contains a probe's number, and the number's offset in that range. It returns nil if the number is
-// unknown. near is an optional range to try first, usually the result of the previous call.
+// find looks up the number by which the agent refers to a probe. It returns the handleRange that contains the number, and the
+// offset in that range. The range is nil if the number is unknown. The second argument is an optional range to try first, usually
+// the result of the previous call.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

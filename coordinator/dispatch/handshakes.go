@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxHandshakes limits the number of concurrent TLS handshakes. The limit applies separately to agents that have connected
-	// before, and to other peers that claim to be agents.
+	// maxHandshakes limits the number of concurrent TLS handshakes with agents. Agents that have connected before are counted
+	// separately from unknown ones.
 	maxHandshakes = 64
 	// handshakeSlotTimeout is the time after which a slow handshake no longer counts toward maxHandshakes.
 	handshakeSlotTimeout = time.Second
@@ -45,18 +45,19 @@ const (
 // number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
 // wait.
 //
-// An agent that has connected before is recognized by its SNI name. Such agents have a separate queue and are exempt from the
-// memory limit for unauthenticated connections. Peers that only claim to be agents therefore cannot block them.
+// An agent that has connected before is recognized by the TLS server name (SNI) that it sends. These known agents have a separate
+// queue and are exempt from the memory limit for unauthenticated connections. An attacker who pretends to be a new agent
+// therefore cannot block them.
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents contains the SNI names of agents that have connected before. An attacker could replay a name, because SNI is sent in
-	// plain text. A name is therefore removed when a connection uses it. It is added again only after a successful handshake with
-	// a node certificate.
+	// agents contains the SNI names of agents that have connected before. SNI is sent in plain text, so an attacker could copy a
+	// name. Each use therefore removes the name from this cache. A successful handshake with a node certificate adds it again.
 	agents *lru.Cache[string, struct{}]
 	// knownSlots limits the concurrent handshakes of agents that have connected before.
 	knownSlots slots
-	// unknownSlots limits the concurrent handshakes of unrecognized agents. After waiting for maxWait, they proceed anyway.
+	// unknownSlots limits the concurrent handshakes of agents that are new to this server. A handshake that has waited for
+	// maxWait proceeds without a slot.
 	unknownSlots slots
 	maxWait      time.Duration
 	unauth       *unauthListener
@@ -68,8 +69,8 @@ type Handshakes struct {
 
 // NewHandshakes returns gRPC server credentials that use the given TLS config.
 //
-// maxWait limits how long an agent waits for its handshake if it has not connected to this server before. An attacker can make
-// every such agent wait this long, so maxWait must be much shorter than the lease TTL.
+// The number of concurrent TLS handshakes is limited, so agents may have to wait. An agent that is new to this server waits at
+// most maxWait. An attacker can make every new agent wait this long, so maxWait must be much shorter than the lease TTL.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -92,7 +93,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn := h.limit.Add(raw)
 	secure, info, err := h.handshake(conn)
 	if err != nil {
-		conn.Release() // gRPC closes the underlying connection
+		conn.Release() // stop counting the connection toward the limit; gRPC will close it
 		return nil, nil, err
 	}
 	if len(info.State.PeerCertificates) > 0 {
@@ -108,8 +109,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// Find the SNI name in the raw ClientHello, so that an agent can wait for its turn before TLS starts. Waiting inside
-	// crypto/tls would need more than twice as much memory.
+	// The number of concurrent TLS handshakes is limited, so an agent may have to wait. Recognize agents by the SNI name in the
+	// raw ClientHello, before TLS starts. Waiting inside crypto/tls would need more than twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {
@@ -162,7 +163,7 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 // TLS handshake, so serve them without TLS credentials.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
-// unauthListener is a listener that gets its connections from Handshakes.
+// unauthListener is a net.Listener for connections that have completed the TLS handshake without a client certificate.
 type unauthListener struct {
 	conns  chan *unauthConn
 	closed chan struct{}

@@ -16,8 +16,8 @@ import (
 
 const testMaxWait = 2 * time.Second
 
-// busyHandshakes returns a Handshakes and a node's credentials. All of Handshakes.unknownSlots is taken until release is called,
-// so new agents must wait.
+// busyHandshakes returns a server and a node's credentials. The server is at its limit of concurrent handshakes for new agents,
+// until the test calls release().
 func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.Open(t.Context(), memory.New(), nil)

@@ -16,8 +16,8 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's old bindings, which have ended although their processes may still be running. It omits the
-// bindings of previous agents with a different data directory. The current agent cannot know whether those processes have exited.
+// oldBindings returns the node's bindings that have ended but may still have running processes. It omits the bindings of earlier
+// agents that used a different data directory, because the current agent cannot check their processes.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -40,7 +40,8 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	return old, nil
 }
 
-// deleteOldBindings deletes old bindings whose processes have exited. Fenced pods that were waiting for these processes can then start.
+// deleteOldBindings deletes the records of bindings that have ended. The processes of their pods must have exited, because the
+// deletion allows waiting fenced pods to start.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn
@@ -54,8 +55,8 @@ func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error
 	return nil
 }
 
-// releaseStopped deletes the old bindings whose pods have stopped. notYours has the agent's statuses that match no current
-// binding. After an error, the caller must end the session, so that the agent sends the statuses again.
+// releaseStopped deletes the old bindings whose pods have stopped. The argument notYours lists the reported pod statuses that
+// match no current binding. After an error, the caller must end the session, so that the agent reports those statuses again.
 func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil

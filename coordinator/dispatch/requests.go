@@ -69,7 +69,8 @@ func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take 
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
 
-// Exec is like Ask, but also streams input to the node. It is used for exec, port-forward and image requests.
+// Exec sends a request to a node like [Dispatch.Ask], and also streams input to the node. It is used for exec, port forwarding
+// and image operations.
 func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse,
 	take func(*agentv1.InteractRequest) error) error {
 	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
@@ -188,8 +189,8 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// findRequest returns the request that an incoming response belongs to. The response must use the same connection as the request.
-// It must also use the right RPC: Interact if the request has input, and Answer otherwise.
+// findRequest returns the request that an agent is responding to. The agent must respond on the connection that carried the
+// request. It must call the Interact RPC if the request streams input, as exec does, and the Answer RPC otherwise.
 func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
@@ -201,9 +202,10 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*r
 	return nil, errRequestGone
 }
 
-// relay runs take, which reads the agent's response stream, and passes its error to the waiting call of Ask or Exec. If the
-// request is canceled, relay does not wait for take, because the stream may be idle for a long time. take then exits when the
-// gRPC handler returns.
+// relay runs a callback that reads the agent's response stream. It passes the callback's error to the waiting call of Ask or Exec.
+//
+// If the request is canceled, relay returns immediately, because the callback may be blocked on an idle stream. The callback then
+// ends when the gRPC handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()

@@ -34,7 +34,7 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	for _, sent := range s.sent {
 		p, ok := fleet.LookupPod(v, sent.name)
 		if !ok || p.Epoch != sent.epoch {
-			continue // the pod was deleted or bound again, so an update will follow
+			continue // the pod was deleted or has a new binding; the agent will be told in a later update
 		}
 		if g, ok := d.deps.Restarts.Permit(v, &p); ok {
 			now = append(now, g)

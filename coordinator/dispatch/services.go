@@ -15,14 +15,13 @@ import (
 // maxChunkBytes is the size at which a list for an agent is split into several messages. A single object is never split.
 const maxChunkBytes = 1 << 20
 
-// drainDelay is the longest time for which a pod's stop is delayed after it was removed from its Services. In this time, all
-// nodes update their forwarding rules, and cached DNS answers expire. No request is therefore lost, even if the program exits
-// immediately on SIGTERM.
+// drainDelay is the maximum delay between removing a pod from its Services and stopping the pod. During the delay, all nodes
+// update their forwarding rules, and cached DNS answers expire. So no request is lost, even if the program exits immediately on
+// SIGTERM.
 const drainDelay = time.Second
 
-// draining reports whether the request to stop a pod must still be withheld from the agent, so that Services can stop sending
-// traffic first. The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session when the delay is
-// over.
+// draining reports whether it is too early to tell the agent to stop the pod. The delay lets Services stop sending traffic first.
+// It lasts for drainDelay, but at most a quarter of the grace period. A timer then wakes the session.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
 	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {
@@ -40,8 +39,8 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	return time.Since(sent.drainStart) < delay
 }
 
-// sendServices sends the agent the addresses and endpoints of the Services that have changed. Set full in the first call of a
-// session, which sends all Services.
+// sendServices sends the addresses and endpoints of changed Services to the agent. The first call in a session sends all
+// Services, and must pass full=true.
 func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	m := &agentv1.Services{Full: full}

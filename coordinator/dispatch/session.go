@@ -30,8 +30,8 @@ import (
 const (
 	// helloTimeout is how long an agent may take to send Hello on a new stream.
 	helloTimeout = 5 * time.Second
-	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the time for which the agent
-	// waits for its first assignments.
+	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the agent's own timeout for
+	// receiving its first assignments.
 	localPodsTimeout = 4 * time.Second
 	// maxOpening limits how many sessions are opened concurrently.
 	maxOpening = 64
@@ -81,8 +81,8 @@ type session struct {
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
-	// old contains the node's ended bindings for which the agent has not yet sent a status in this session. Only the receiving
-	// goroutine uses it.
+	// old contains the node's replaced or deleted bindings, whose pods may still be running. An entry is removed when the agent
+	// reports the pod's status. Only the goroutine that receives the agent's messages uses this map.
 	old map[bindingID]store.Key
 
 	mu      sync.Mutex
@@ -98,7 +98,8 @@ type sentPod struct {
 	handle          uint32
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
-	// drainStart is the time at which Dispatch.draining began to delay the pod's stop. It is zero if there is no delay.
+	// drainStart is when the session began to wait for Services to stop sending traffic to the pod. It is zero if no such wait
+	// has begun. See Dispatch.draining.
 	drainStart time.Time
 }
 
@@ -123,8 +124,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
-	// Only maxOpening sessions may open at a time. Wait before the lease is opened, because waiting afterwards would make the
-	// agent's first renewal late.
+	// Wait until fewer than maxOpening sessions are being opened. Do this before Leases.Open, or the wait would make the agent's
+	// first lease renewal late.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -153,8 +154,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer d.dismiss(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// Wait until the cache has reached the revision at which the lease was opened. An older state could assign the agent a fenced
-	// pod that has already moved.
+	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a fenced pod that has
+	// already moved.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -193,7 +194,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// Load the node's old bindings, which have ended. This session never assigns them, so the agent will not start their pods again.
+	// Load the node's bindings that have ended. They are never sent as assignments in this session, so the agent will not start
+	// their pods again.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}

@@ -29,8 +29,8 @@ type pendingStatus struct {
 	from   *session
 }
 
-// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if v has not reached
-// the status's epoch yet.
+// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if the store view is
+// older than the status's binding.
 func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
@@ -62,8 +62,8 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final, so it wins over other statuses of the same epoch. Take the session from the newer status,
-	// because writes for a closed session fail.
+	// A Stopped status is final, so it wins over other statuses of the same epoch. But keep the session that sent the newer
+	// status. The older session may be closed, which would make the write to the store fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -135,7 +135,8 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	if batch.GetComplete() { // the agent has reported all its pods, so the pods that remain in s.old are not running
+	// Once the agent has reported all its pods, s.old contains only pods that it did not report. Those pods are not running.
+	if batch.GetComplete() {
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}
@@ -178,7 +179,8 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 }
 
 // writeBatch stores pod statuses and acknowledges them to the agents. Each write succeeds only if the pod's binding and the
-// node's lease are unchanged. It returns false if the batch must be retried. Retrying is safe, because the writes are idempotent.
+// node's lease are unchanged. writeBatch returns false if the batch must be retried. Retrying is safe, because the writes are
+// idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -213,7 +215,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}
 			if sameStatus(old, p.report) || sameBinding && old.Stopped {
-				answer(p, true) // nothing has changed, or Stopped is already stored
+				answer(p, true) // the status is unchanged, or the pod is already recorded as stopped
 				continue
 			}
 		}
@@ -257,7 +259,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					d.statuses.of(p.name).putBack(p) // retry: the lease record has changed, but this session still has the lease
+					d.statuses.of(p.name).putBack(p) // retry: the lease changed during the write, but still belongs to this session
 				} else {
 					p.from.cancel(errLease) // the agent resends the status in its next session
 				}

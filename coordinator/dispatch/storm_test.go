@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// leaseRecords is a fake Leases with a fixed revision for each node.
+// leaseRecords is a fake implementation of Leases. It maps a node's name to the revision of its lease.
 type leaseRecords map[string]int64
 
 func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {

@@ -12,8 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// handleUsage records a usage report. The report identifies each container by a number. Containers with an unknown number belong
-// to removed pods and are dropped.
+// handleUsage records an agent's report of resource usage. It ignores the containers of pods that have been removed.
 func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {

@@ -54,7 +54,8 @@ func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStat
 	return st
 }
 
-// Exempt reports whether a pod may be evicted regardless of budgets, because it is pending, finished or already leaving.
+// Exempt reports whether a pod may be evicted regardless of PodDisruptionBudgets. This is true if the pod is pending, has
+// finished, or is already being deleted or moved.
 func Exempt(p *Pod) bool { return p.Leaving || p.Phase == spec.PhasePending || p.Phase.Final() }
 
 // Allows reports whether a budget with status st allows the eviction of a pod that it selects. An unready pod may be evicted if

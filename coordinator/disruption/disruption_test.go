@@ -158,9 +158,9 @@ func TestAllows(t *testing.T) {
 // evictionRead is a simulated eviction that has read the pods, but has not committed yet.
 type evictionRead struct {
 	pods  []Pod
-	state int // number of evictions committed before the read
+	state int // how many other evictions had committed before this eviction read the pods
 	pod   int
-	lost  int // number of pods that had become unhealthy without an eviction, at the time of the read
+	lost  int // how many times a pod had become unhealthy by itself before this eviction read the pods
 }
 
 // This test interleaves evictions with readiness changes and node losses. Each eviction has two steps, a read and a write. The

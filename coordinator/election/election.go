@@ -43,7 +43,7 @@ type Config struct {
 type Term struct {
 	// Owner is the Config.Owner of the leading coordinator.
 	Owner string
-	// Revision is the revision at which the leader wrote its key.
+	// Revision is the store revision at which the coordinator became the leader.
 	Revision int64
 }
 
@@ -118,8 +118,8 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		}
 		free := store.Cond{Key: Key}
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// Wait if another coordinator owns the leader key. If the key has our own ID, overwrite it. It then remains from our
-			// earlier leadership, or from a write that succeeded without our knowledge.
+			// Wait if another coordinator owns the leader key. If the key has our own ID, overwrite it. This can happen if we
+			// were the leader before, or if our write succeeded but its response was lost.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
 				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
@@ -247,7 +247,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		}
 		recs, revision, err := e.store.List(ctx, store.Leader)
 		if err != nil {
-			continue // the next Watch fails with ErrCompacted again, so List is retried
+			continue // the next iteration gets ErrCompacted again and retries List
 		}
 		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
 			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)

@@ -322,7 +322,7 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 						t.Errorf("elected after %v, want %v", took, 2*retryDelay)
 					}
 					terms++
-					time.Sleep(30 * time.Second) // a delayed write of the leader key reaches the store in this time
+					time.Sleep(30 * time.Second) // give a delayed write of the leader key time to reach the store
 					if _, err := s.Commit(lead, store.Txn{If: []store.Cond{term.Cond()},
 						Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "x"}, Value: &spec.Blob{}}}}); err != nil {
 						t.Errorf("write of the leader: %v", err)
@@ -488,7 +488,7 @@ func TestFailedCampaignLeaksNoLeaseAndLogsOnce(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		granted++ // one Grant was not counted, because it happened while the hook was removed
+		granted++ // add the one lease that was granted after s.On(nil) had turned off counting
 		if granted < 100 || granted != revoked || !led {
 			t.Errorf("%d leases granted, %d revoked, led %v", granted, revoked, led)
 		}

@@ -34,8 +34,8 @@ type backend struct {
 	spec.Endpoint
 	// unreachable is true if the pod is unready only because its node does not respond.
 	unreachable bool
-	// lastResort is true if an unreachable pod may be healthy, because the coordinator's own network may be at fault. A Service
-	// uses such pods if it has no ready pods.
+	// lastResort is true if the pod is unreachable but may still be healthy. The fault may be in the coordinator's own network. A
+	// Service uses such pods if it has no ready pods.
 	lastResort bool
 }
 
@@ -388,8 +388,8 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	return false
 }
 
-// targetPort returns the number of the pod port to which the Service port p forwards. It takes the number from the first endpoint
-// that serves p. Without such an endpoint, it returns p's target port if that is a number, and otherwise p.Port.
+// targetPort returns the pod port to which a Service port forwards. It takes the number from the first endpoint that serves the
+// Service port. If there is no such endpoint, it returns p.Target.Number if set, or else p.Port.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
 		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {

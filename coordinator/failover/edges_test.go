@@ -86,7 +86,7 @@ func TestResponseOfMachineConfirmsItsLoss(t *testing.T) {
 func TestAFreezeThawsWhenALostNodesMachineAnswers(t *testing.T) {
 	f := freeze(t)
 	f.runFor(2 * time.Minute)
-	f.node("n1").Guard = GuardAgentRuns // alive, but cut off from the coordinator
+	f.node("n1").Guard = GuardAgentRuns // n1's agent is running, but can't reach the coordinator
 	if p := f.tick(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, evacuate %v", p.Frozen, p.Evacuate)
 	}

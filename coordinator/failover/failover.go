@@ -1,21 +1,22 @@
 // Package failover decides when a node is lost and when its pods may move. It does no I/O: the leader calls Tracker.Decide with
 // the time and the Signals of each node, and carries out the returned Plan.
 //
-// Each node has one of four verdicts (verdict.go). A node returns to Ready from any of them as soon as its renewals are on time.
+// Each node has one of four verdicts (verdict.go). A node returns to Ready as soon as it renews its lease on time again.
 //
 //	Ready --session closed, or renewals late--> Unreachable --agent is down, pods still run--> AgentDown
 //	                                                 |                                             |
-//	                     nothing of muster is left,  |                                             | agent grace
-//	                     witnesses confirm silence,  v                                             | expired
+//	                     no agent or pod is running, |                                             | --agent-grace
+//	                     witnesses get no response,  v                                             | has passed
 //	                     or the lease has expired   Lost <-----------------------------------------+
 //
 // The leader checks an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
 // also asks other nodes, the witnesses, to try the same (signals.go).
 //
-// To a coordinator, a fault in its own network looks like the loss of many nodes. A circuit breaker therefore freezes failover
-// after an unconfirmed mass loss, and while the coordinator reaches fewer than half of the other machines (freeze.go). After such
-// an outage and after a leader change, agents get extra time to reconnect (reconnect.go). move.go records how long each phase of
-// a failover took.
+// To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen if many nodes are
+// lost and witnesses have not confirmed the loss. It is also frozen while the coordinator reaches fewer than half of the other
+// machines (freeze.go). After such an outage and after a leader change, agents get extra time to reconnect (reconnect.go).
+//
+// move.go records how long each phase of a failover took.
 //
 // Verdicts are tuned for speed and may be wrong. They never affect safety: internal/fence guarantees that a fenced pod does not
 // run twice.
@@ -34,8 +35,8 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the longest normal delay of the leader loop. After a longer delay, nodes get that much extra time to renew
-	// their leases.
+	// MaxLoopLag is the longest normal delay of the leader loop. If a delay is longer, the leader adds the whole delay to the
+	// time that it waits for lease renewals.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
@@ -46,18 +47,19 @@ const (
 	reconnectWaitPerNode = 5 * time.Millisecond
 	// maxReconnectWait limits the total time for which a leader waits for an agent to reconnect.
 	maxReconnectWait = 2 * time.Minute
-	// maxGrace limits how much later than MaxRenewalAge a lease renewal may arrive while many agents are reconnecting.
+	// maxGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
 	maxGrace = 10 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
-	// AnswerTTL applies while failover is frozen: a witness that could not reach a node is not asked again for this long.
-	// Independently, every witness report expires after 1.5 × AnswerTTL.
+	// AnswerTTL limits how long a witness's answer is used. Every answer expires after 1.5 × AnswerTTL. While failover is frozen,
+	// a witness that could not reach a node is asked again only after AnswerTTL.
 	AnswerTTL = 10 * time.Second
 	// breakerWindow is the period over which lost nodes are counted to decide whether to freeze failover.
 	breakerWindow = time.Minute
-	// flapCount is the number of losses within flapWindow that make a node flapping. Such a node is the last choice for new pods.
+	// flapCount is how many times a node must be lost within flapWindow to count as flapping. A flapping node is the last choice
+	// for new pods.
 	flapCount = 3
-	// flapWindow is the period over which the losses of a node count toward flapCount.
+	// flapWindow is the period in which a node must be lost flapCount times to count as flapping.
 	flapWindow = 10 * time.Minute
 	// minFlapPenalty is how long a node counts as flapping after it is Ready again. Each further loss doubles this time.
 	minFlapPenalty = 2 * time.Minute
@@ -80,15 +82,18 @@ type Input struct {
 	// FreePods is the number of additional pods that the Ready nodes can run.
 	FreePods int
 
-	// connected counts the nodes that have a session. Tracker.observeFleet sets all unexported fields.
+	// connected counts the nodes that have a session. This field and the following ones are set by Tracker.observeFleet.
 	connected int
 	// machines is the number of nodes that are not on the coordinator's machine. Nodes that were lost long ago do not count.
 	machines int
-	// reachable is the number of remote nodes that renew their lease on time, or whose machine reports that the agent is not running.
+	// reachable counts the nodes that the coordinator can reach, except those on its own machine. A node counts if it renews its
+	// lease on time, or if its machine responds but the agent is down.
 	reachable int
-	// isolatedAt is a copy of Tracker.isolatedAt.
+	// isolatedAt is the last monotonic time at which the coordinator was paused or cut off from most nodes. It is copied from the
+	// Tracker.
 	isolatedAt time.Duration
-	// lastReconnect is a copy of Tracker.lastReconnect.
+	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage. It is
+	// copied from the Tracker.
 	lastReconnect time.Duration
 }
 
@@ -109,7 +114,7 @@ type Plan struct {
 	Reconnected bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
-	// Recheck is the latest time at which to call Decide again, on the clock of Input.Now.
+	// Recheck is the deadline for the next call of Decide. It uses the same monotonic clock as Input.Now.
 	Recheck time.Duration
 }
 
@@ -118,8 +123,8 @@ type Plan struct {
 type Tracker struct {
 	nodes   map[string]*node
 	started bool
-	// isolatedAt is the last monotonic time at which the coordinator was paused or cut off from most nodes. Initially, it is the
-	// time of the first Decide. A node's silence before this time may be the coordinator's fault.
+	// isolatedAt is when the coordinator was last paused or cut off from most nodes, on the monotonic clock. If a node was silent
+	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
 	isolated   bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
@@ -127,10 +132,10 @@ type Tracker struct {
 	frozen        string
 	// frozenFor contains the lost nodes that caused failover to freeze.
 	frozenFor map[string]bool
-	// readyAtFreeze is the number of nodes that were Ready before the losses that froze failover.
+	// readyAtFreeze is set when failover freezes because many nodes are lost. It is the number of Ready nodes before these losses.
 	readyAtFreeze int
-	// resumedUntil is the monotonic time until which failover cannot freeze, because a user has resumed it. Nodes that are lost
-	// before this time never count toward a freeze.
+	// resumedUntil is set when a user resumes failover. Until this monotonic time, failover cannot freeze again. Nodes that are
+	// lost before this time never count toward a freeze.
 	resumedUntil time.Duration
 }
 

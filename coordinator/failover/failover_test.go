@@ -86,8 +86,8 @@ func (f *fleet) runFor(d time.Duration) Plan {
 	return f.plan
 }
 
-// cut disconnects a node and sets the result of its guard check to g. Each further argument is the zone of one witness that
-// cannot reach the node.
+// cut disconnects a node. g is the result that the coordinator gets when it contacts the node's guard. Each further argument adds
+// a witness in the named zone. These witnesses cannot reach the node.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
 	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
@@ -267,7 +267,7 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
 	f.runFor(MaxRenewalAge + 500*ms)
-	s.StoredCause = "session down" // simulate an outdated stored cause, from before the guard responded
+	s.StoredCause = "session down" // pretend that the node's status was stored before the guard responded
 	if f.tick(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
 	}
@@ -427,7 +427,7 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 		member string
 		after  time.Duration // expected time from the coordinator's restart until n1 stops being Ready
 	}{
-		"large fleet":    {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
+		"large fleet":    {2000, "alive", 4*sec + reconnectWait}, // the nodes other than n1 need 4 s to reconnect
 		"small fleet":    {20, "alive", MaxRenewalAge},
 		"dead in gossip": {2000, "dead", MaxRenewalAge},
 	} {
@@ -497,7 +497,7 @@ func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	lose := func() {
 		f.cut("n1", GuardRefused)
 		f.runFor(sec)
-		f.node("n1").Guard = GuardAgentRuns // a brief response from the guard must not split one loss into two
+		f.node("n1").Guard = GuardAgentRuns // the guard responds briefly; the node must still count as lost only once
 		f.tick(100 * ms)
 		f.node("n1").Guard = GuardRefused
 		f.tick(100 * ms)
@@ -579,7 +579,7 @@ func TestCircuitBreaker(t *testing.T) {
 		{6, 1, 2, false, false, false}, // the loss of only two nodes does not freeze failover
 		{6, 1, 3, true, false, true},
 		{6, 1, 3, false, true, false},
-		{6, 3, 2, true, false, false}, // two confirmed losses in a cluster with three zones
+		{6, 3, 2, true, false, false}, // witnesses confirm the loss of two nodes in a cluster with three zones
 		{6, 3, 3, true, false, true},
 		{6, 3, 4, true, true, false}, // the coordinator reaches fewer than half of the nodes
 		{6, 1, 6, false, true, false},
@@ -622,7 +622,8 @@ func TestCircuitBreaker(t *testing.T) {
 }
 
 func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
-	// zone0 and zone1 each lose two of their three nodes. So each lost node has four possible witnesses in other zones.
+	// There are three zones of three nodes. zone0 and zone1 each lose two nodes. For each lost node, the other zones then have
+	// four possible witnesses: three in zone2, and one in the other damaged zone.
 	for _, c := range []struct {
 		witnesses []string
 		frozen    bool
@@ -647,7 +648,7 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 }
 
 func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
-	// The key is the number of witnesses that confirm, out of seven in other zones.
+	// Five of 12 nodes are lost. Failover freezes unless at least four of the other seven confirm the loss as witnesses.
 	for confirm, frozen := range map[int]bool{3: true, 4: false} {
 		f := newFleet(12, 3)
 		f.runFor(sec)
@@ -664,7 +665,7 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 	}
 	f := freeze(t)
 	for i := range 4 {
-		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five remaining nodes confirm
+		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five remaining nodes confirm that this node is lost
 	}
 	if f.tick(100 * ms); f.plan.Frozen == "" {
 		t.Error("not frozen although only two of five confirm")
@@ -673,7 +674,8 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 
 func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	for _, domains := range []int{1, 3} {
-		for confirm, frozen := range map[int]bool{7: true, 8: false} { // the key is the number of witnesses that confirm, out of 15
+		// A majority of the 15 witnesses must confirm that the nodes are lost. Otherwise failover is frozen.
+		for confirm, frozen := range map[int]bool{7: true, 8: false} {
 			f := newFleet(300, domains)
 			f.runFor(sec)
 			w := slices.Repeat([]string{"elsewhere"}, confirm)
@@ -687,7 +689,8 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	}
 }
 
-// freeze returns a fleet in which failover is frozen. Four of its nine nodes are lost, and only one witness confirms the loss.
+// freeze returns a simulated cluster in which failover is frozen. Four of its nine nodes are silent, and too few witnesses
+// confirm that they are down.
 func freeze(t *testing.T) *fleet {
 	t.Helper()
 	f := newFleet(9, 1)
@@ -751,7 +754,7 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 		f.tick(0)
 		for i := range f.nodes {
 			if f.tick(100 * ms); i < 4 {
-				f.cut(f.nodes[i].Node, GuardSilent, "") // only one of the five remaining nodes confirms
+				f.cut(f.nodes[i].Node, GuardSilent, "") // only one of the five remaining nodes confirms that this node is down
 			} else {
 				f.reconnect(f.nodes[i].Node)
 			}
@@ -833,7 +836,7 @@ func TestWitnessReportsExpire(t *testing.T) {
 	}
 }
 
-// The coordinator loses contact with a zone that has 110 of the 300 nodes. In each round, 15 of the other 190 nodes act as witnesses.
+// The coordinator loses contact with 110 of the 300 nodes. Every 10 s, it asks 15 random witnesses about each of these 110 nodes.
 func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
@@ -981,7 +984,7 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	})
 }
 
-// The pods of a dead machine may move within 2.5 s, if neither the leader nor any witness can reach it.
+// If neither the leader nor any witness can reach a machine, failover of its pods is allowed within 2.5 s.
 func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 9).Draw(t, "nodes")

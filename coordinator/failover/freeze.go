@@ -8,16 +8,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// decideFreeze is the circuit breaker: it either freezes failover, or copies the lost nodes to p.Evacuate. It protects against
-// faults on the coordinator's side. A real outage of many nodes still fails over, at a limited rate.
+// decideFreeze either freezes failover, or copies the lost nodes to p.Evacuate. Freezing protects against faults on the
+// coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
 //
-// A mass loss is the loss of more than two nodes, and of more than a third of the Ready nodes, within breakerWindow. Failover freezes:
+// A mass loss means that more than a third of the Ready nodes, and at least three, were lost within breakerWindow. Failover freezes:
 //
 //   - after a mass loss that leaves fewer than half of the nodes Ready,
 //   - after a mass loss that witnesses have not confirmed, and
 //   - while the coordinator reaches fewer than half of the other machines, and the unreachable ones have pods.
 //
-// Failover stays frozen until enough nodes return, the loss is confirmed, or a user resumes it. Neither time nor a leader change ends it.
+// The freeze lasts until enough nodes return, witnesses confirm the loss, or a user resumes failover. It has no timeout, and
+// continues under a new leader.
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	recentlyReady, readyNow := 0, 0
 	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
@@ -49,7 +50,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			switch s := &in.Nodes[i]; {
 			case !recent[s.Node]:
 			case t.confirmed(s, in):
-				p.Check[s.Node] = min(p.Check[s.Node], 1) // already confirmed, so leave the witnesses free to check other nodes
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
 			default:
 				confirmed = false
 				p.Check[s.Node] = max(p.Check[s.Node], min(readyNow, maxWitnesses))
@@ -74,7 +75,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 		return
 	}
 	t.frozenFor = nil
-	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) { // the second condition covers losses older than breakerWindow
+	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
+	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) {
 		p.MovesPerSecond = max(1, in.FreePods/5)
 	}
 	p.Evacuate = lost
@@ -82,8 +84,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
-// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover cannot freeze again until
-// breakerWindow has passed. Nodes that are lost before then never count toward a freeze.
+// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
+// breakerWindow. Only nodes that are lost after that period can cause a new freeze.
 func (t *Tracker) Resume(now time.Duration) bool {
 	if t.frozen == "" {
 		return false
@@ -92,26 +94,27 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// countsAsRecent reports whether a lost node counts toward freezing failover. It does if it caused the current freeze, or was
-// lost within breakerWindow and after t.resumedUntil.
+// countsAsRecent reports whether a lost node counts toward freezing failover. Nodes that caused the current freeze always count.
+// Other nodes count if they were lost in the last breakerWindow. Losses before or shortly after a call to Resume do not count.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// confirmed reports whether the loss of a node is confirmed. Once Tracker.corroborated has returned true, the loss stays
-// confirmed until a witness reaches the node. Asking different witnesses therefore does not undo a confirmation by chance.
+// confirmed is like Tracker.corroborated, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
+// could become unconfirmed only because different witnesses were asked.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
 }
 
-// corroborated reports whether the loss of a node is confirmed. Either its machine must respond at the guard's port, or a quorum
-// of witnesses must fail to reach it.
+// corroborated reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these
+// is enough:
+//   - The node's guard answers, or its port refuses the connection. Both show that the network works.
+//   - A quorum of witnesses cannot reach the node.
 //
-// The quorum is half of the Ready nodes in other zones. If there are none, it is half of all Ready nodes. In a large cluster,
-// only a sample of the nodes is asked. The quorum is then half of maxWitnesses or half of the received reports, whichever is
-// more.
+// The quorum is half of the Ready nodes in other zones. If other zones have no Ready nodes, it is half of all Ready nodes. In a
+// large cluster, only some nodes are asked. The quorum is then half of those that responded, but at least half of maxWitnesses.
 func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true

@@ -23,9 +23,10 @@ type Move struct {
 	LastSeen time.Duration
 	// Suspected is when the old node stopped being Ready.
 	Suspected time.Duration
-	// Judged is when the old node was declared Lost. If the agent was asked to stop the pod instead, it equals Fenced.
+	// Judged is when the old node was declared Lost. If the pod was moved by asking its agent to stop it, Judged equals Fenced.
 	Judged time.Duration
-	// Fenced is when the old instance was certainly dead. Fast pods do not wait for that, so for them it equals Judged.
+	// Fenced is when the old instance was certainly dead. Pods of the class "fast" move without waiting, so their Fenced and
+	// Judged times are equal.
 	Fenced time.Duration
 	// Bound is when the new binding was written.
 	Bound time.Duration
@@ -64,9 +65,10 @@ type Span struct {
 	Reached bool
 }
 
-// Spans returns the phases of the move in order. It omits phases whose start or end is unknown. now and wall are the current
-// time, on the leader's monotonic clock and on the wall clock. If the pod never became ready, its unfinished phase ends at that
-// time.
+// Spans returns the phases of the move in order. If the pod never became ready, its unfinished phase ends at the current time.
+// Other phases are omitted if their start or end is unknown.
+//
+// Both arguments are the current time: the first on the leader's monotonic clock, the second on the wall clock.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}

@@ -27,7 +27,7 @@ type network struct {
 
 // path is the simulated link between the coordinator and one node.
 type path struct {
-	tcp, udp, guard bool // whether the session, gossip and guard checks get through
+	tcp, udp, guard bool // whether the link works for the session (tcp), for gossip (udp) and for the node's guard
 	dead            bool // the node has failed permanently
 	// breaks is the simulated time at which the coordinator notices the broken session.
 	breaks time.Duration
@@ -210,7 +210,9 @@ func (w *network) outage(t *rapid.T, check func()) {
 		}
 		restore[i]()
 	}
-	blips := make([]time.Duration, len(w.paths)) // for each node, the end time of its brief extra outage, or 0
+	// At random times, a node also loses all connectivity for up to 5 s. blips has the end time for each such node, and 0 for
+	// the others.
+	blips := make([]time.Duration, len(w.paths))
 	for range rapid.IntRange(1, 600).Draw(t, "length") {
 		if i := int(w.random(100*sec) / (100 * ms)); i < len(blips) && blips[i] == 0 {
 			w.set(i, false, false, false)
@@ -274,7 +276,8 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	})
 }
 
-// An isolated coordinator declares a node lost only if the node's machine or a remote witness confirms it.
+// A coordinator that may be isolated does not declare a node lost just because it is silent. It needs evidence from the node's
+// machine, such as a refused connection, or from a witness on another machine.
 func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -355,7 +358,7 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		before func(w *network)
-		within time.Duration // the time limit, measured from the node's failure or the end of the outage
+		within time.Duration // the time allowed until the dead node's failover starts, counted from the return of before()
 	}{
 		{"no outage", func(*network) {}, 2500 * ms},
 		{"node dies after a 30 s outage", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},

@@ -6,9 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// observeFleet records the signals of all nodes and determines whether the coordinator is isolated. A coordinator is isolated if
-// it reaches fewer than half of the other machines. The result is true if the coordinator was isolated and has now reached a node
-// again.
+// observeFleet records the latest observations of all nodes and updates t.isolated. The coordinator is isolated if it reaches
+// fewer than half of the other machines. The result is true if the coordinator was isolated and has now reached a node again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
 	for i := range in.Nodes {
@@ -45,18 +44,19 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	return reconnected
 }
 
-// observeNode updates the Tracker's state for one node from s, and returns that state. A delay of the leader loop does not count
-// as silence of the node.
+// observeNode updates the Tracker's state for one node from s, and returns that state. If the leader itself was delayed, the node
+// does not count as silent during that delay.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
-		// This leader sees the node for the first time. Start with the stored verdict, and treat the node as if it had just been seen.
+		// The node is new to this leader. Start with the stored verdict, and measure the node's silence from now.
 		n = &node{
 			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.lastReady = in.Now // treat the node as recently Ready, so that its loss counts toward freezing failover
+			// Treat the node as recently Ready. If it is lost, it then counts in the decision to freeze failover.
+			n.lastReady = in.Now
 		}
 		if s.StoredFrozen {
 			if t.frozenFor == nil {
@@ -86,9 +86,9 @@ func (n *node) awaitReconnect(in *Input) {
 	}
 }
 
-// reconnectGrace returns the extra time that a node gets for its lease renewals while other nodes reconnect. The coordinator is
-// busy during that period, so it may be slow to read renewals and guard responses. The result is 0 if gossip reports the node as
-// dead.
+// reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect. Reconnecting nodes keep
+// the coordinator busy, so it may be slow to read messages from agents and guards. A node that gossip reports as dead gets no
+// extra time.
 func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	grace := min(maxGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
 	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
@@ -97,8 +97,8 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting reports whether more nodes are expected to reconnect. That ends when no node has reconnected for the given
-// duration, or maxReconnectWait after n.waitStart.
+// othersReconnecting reports whether more nodes are expected to reconnect. It returns false if no node has reconnected for the
+// given duration. It also returns false once maxReconnectWait has passed since n.waitStart.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

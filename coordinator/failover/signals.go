@@ -43,7 +43,7 @@ type Witness struct {
 // and the witness could not reach the node.
 func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AnswerTTL }
 
-// Expired reports whether the report is too old to count.
+// Expired reports whether the witness's answer is too old to be used.
 func (w *Witness) Expired(now time.Duration) bool { return now-w.At >= AnswerTTL*3/2 }
 
 // Silent reports whether the witness reached neither the agent nor the guard.
@@ -70,17 +70,16 @@ type Signals struct {
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
 	Responded int
-	// HasPods is true if an unfinished pod is bound to the node. It may be left unset for a node that renews its lease on time
-	// (see OnTime).
+	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if OnTime returns true.
 	HasPods bool
 	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool
-	// Stored is the node's verdict in the store. Decide uses the Stored fields to see whether it must write the status. A new
-	// leader also starts from them.
+	// Stored is the node's verdict in the store. Decide compares its results with this field and the next three, to see whether
+	// the node's status must be written. A new leader also uses these fields as its initial state.
 	Stored spec.Verdict
 	// StoredCause is NodeStatus.Cause in the store.
 	StoredCause string
-	// StoredNotReady is NodeStatus.PodsNotReady in the store.
+	// StoredNotReady is the stored value of NodeStatus.PodsNotReady.
 	StoredNotReady bool
 	// StoredFrozen is NodeStatus.Frozen in the store.
 	StoredFrozen bool

@@ -30,8 +30,10 @@ type node struct {
 	verdict spec.Verdict
 	since   time.Duration
 	// wall is the wall-clock time at which the verdict last changed.
-	wall     time.Time
-	lastSeen time.Duration // monotonic time of the last renewal, moved forward by delays of the leader loop
+	wall time.Time
+	// lastSeen is the monotonic time of the last lease renewal. If the leader loop runs late, the delay is added to lastSeen,
+	// so that it does not count against the node.
+	lastSeen time.Duration
 	cause    string
 	notReady bool
 	member   string
@@ -47,11 +49,11 @@ type node struct {
 	reconnected bool
 	// unreachableSince is the monotonic time at which the node stopped being Ready.
 	unreachableSince time.Duration
-	losses           []time.Duration // times of the node's losses within flapWindow; a loss counts only if the node had pods
+	losses           []time.Duration // the times within flapWindow at which the node was lost while it had pods
 	counted          bool            // true if the current outage was already added to n.losses
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
-	lastReady        time.Duration // last monotonic time at which the node counted as Ready; -1 if this leader knows none
+	lastReady        time.Duration // last monotonic time at which this leader considered the node Ready; -1 if never
 	confirmed        bool          // true once the node's loss is confirmed; see Tracker.confirmed
 }
 
@@ -63,8 +65,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	grace := n.reconnectGrace(s, in)
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
 	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
-	// A failed node becomes Ready again only after it really renews its lease. An open session is not enough, because it may be
-	// stale. A recent n.lastSeen is not enough either, because awaitReconnect resets that field.
+	// A failed node becomes Ready again only after it renews its lease. An open session is not enough, because it may be stale.
+	// n.lastSeen does not prove a renewal either, because awaitReconnect also sets it.
 	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
 	switch {
 	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:
@@ -89,7 +91,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 }
 
 // judgeAbsent returns the verdict for a node that does not renew its lease. The verdict is based on the node's guard, the
-// witnesses and the lease. known is false if the node only stays Lost or AgentDown because there is no new information.
+// witnesses and the lease. The result known is false if judgeAbsent has no new information and just repeats an earlier Lost or
+// AgentDown verdict.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	why, whyCutOff := causeDown, causeDownCutOff
 	if s.Connected {
@@ -124,7 +127,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		n.lastSeenRunning = in.Now
 		return spec.VerdictUnreachable, whyCutOff, true
 	}
-	switch { // without new information, a failed node stays failed
+	switch { // without new information, a node that is Lost or AgentDown does not recover
 	case n.graceExpired:
 		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
 	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
@@ -133,13 +136,13 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. To save writes, that
-// is so only if the node is Ready, or if the result of isCutOff has changed.
+// causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. For a Ready node,
+// every change is stored. For other nodes, only a change to or from "cut off from us" is stored, to save writes.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
 }
 
-// setVerdict records a verdict and reports whether it has changed. It also counts the node's losses, for Plan.Flapping.
+// setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
 func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
 		n.lastReady = in.Now

@@ -15,11 +15,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. The order
-// matters: join must read a pod's binding before its stop request.
+// PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. Bindings must
+// come before Stops, because the code that builds a Pod relies on that order.
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
-// NodeFamilies lists the store families whose records make up a Node.
+// NodeFamilies lists the types of store records that make up a Node.
 var NodeFamilies = []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeLeases, store.NodeNetworks}
 
 // IsPodRecord reports whether the key belongs to one of PodFamilies.
@@ -74,7 +74,8 @@ func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 	return join(v, name, pod, rev), true
 }
 
-// join combines a pod's spec with its other records. It skips records that belong to an earlier pod with the same name.
+// join combines a pod's spec with related records from the store, such as its binding and status. It skips records that belong to
+// an earlier pod with the same name.
 func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	p := Pod{Pod: pod, PodRevision: rev, Revision: rev}
 	for _, family := range PodFamilies[1:] {
@@ -119,7 +120,7 @@ type Node struct {
 	Lease  *spec.NodeLease
 	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// UserRevision is the revision of the User record, or 0 if it is missing.
+	// UserRevision is the store revision of the User field, or 0 if User is nil.
 	UserRevision int64
 	// InfoRevision is the revision of the Info record, or 0 if it is missing.
 	InfoRevision int64

@@ -30,7 +30,7 @@ type Index struct {
 	// DirtyNodes has the names of nodes that have changed or whose pods have changed. The caller clears it.
 	DirtyNodes map[string]bool
 
-	// unsettled has the pods that are unbound, being deleted or stopped.
+	// unsettled has the pods that have no binding, have stopped, or are being deleted.
 	unsettled map[*Pod]bool
 	// oldByOwner indexes OldBindings by the UID of the pod's owner.
 	oldByOwner map[string]map[store.Key]OldBinding
@@ -47,7 +47,8 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		list = list[:1] // every pod is new to the index, so store.Pods alone provides all names
+		// The index is empty, so all pods will be loaded. The keys in store.Pods are enough to find their names.
+		list = list[:1]
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
@@ -194,7 +195,8 @@ func regroup(groups map[string][]*Pod, pods []groupChange) {
 	}
 }
 
-// changedNames returns the sorted names of the records that differ between the two views. It checks only the given families.
+// changedNames returns the sorted names of the records that differ between two views of the store. It checks only records of the
+// given types.
 func changedNames(v, earlier *store.View, families ...store.Family) []spec.ObjectName {
 	var names []spec.ObjectName
 	for _, f := range families {

@@ -20,7 +20,8 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 		if s.Update(w.cache.View()) {
 			r.Fatal("an empty store counts as changed")
 		}
-		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") { // with many pods, Update uses regroup instead of rebuildGroups
+		// Sometimes add unrelated pods. Update changes ByNode and ByOwner incrementally only if most pods are unchanged.
+		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") {
 			other := spec.Meta{
 				Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"},
 			}

@@ -11,8 +11,8 @@ import (
 
 // StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves automatically.
 //
-// The pod's current failover class decides whether it may move. However, the old instance stops by itself only if the pod was
-// fenced when it was bound. A pod that became fenced later therefore also needs consent.
+// The pod's current failover class decides whether it may move. A pod also needs consent if its class changed to "fenced" after
+// it was bound. Its old instance started without a fence, and so does not stop by itself.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
@@ -36,7 +36,7 @@ type OldBinding struct {
 	*spec.Binding
 }
 
-// updateOldBindings updates the index with the old bindings that differ between the two views.
+// updateOldBindings updates s.OldBindings and s.oldByOwner with the store's changes between the earlier view and v.
 func (s *Index) updateOldBindings(v, earlier *store.View) {
 	for k := range v.Since(earlier, store.Bindings) {
 		name, epoch, ok := k.OldBinding()
@@ -66,9 +66,9 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings whose processes must stop before p can be bound. Only fenced pods wait. They wait for
-// old bindings with the same pod name. In a Deployment with the Recreate strategy, they wait for the old bindings of all its
-// pods.
+// BlockingBindings returns the old bindings whose processes must stop before p can be bound. It returns nil unless p is fenced.
+// The result has the old bindings with p's name. If p's Deployment uses the Recreate strategy, the result also has the old
+// bindings of the Deployment's other pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil
@@ -89,7 +89,8 @@ func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	return all
 }
 
-// WaitReason returns a message for the user if p must wait for old bindings before it can be bound. Otherwise, it returns "".
+// WaitReason returns a message for the user if p cannot be bound yet because an earlier instance may still be running. Otherwise,
+// it returns "".
 func (s *Index) WaitReason(p *spec.Pod) string {
 	before := s.BlockingBindings(p)
 	if len(before) == 0 {

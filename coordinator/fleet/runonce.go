@@ -15,19 +15,21 @@ func (p *Pod) Started() bool {
 	return h != nil && h.Status.Started()
 }
 
-// BoundToOther reports whether the pod was bound to a different agent. The argument identifies an agent by the ID of its data directory.
+// BoundToOther reports whether the pod was bound to an agent other than the given one. The argument is the ID of an agent's data
+// directory.
 func (p *Pod) BoundToOther(instance string) bool {
 	return p.Binding != nil && p.Binding.Instance != "" && p.Binding.Instance != instance
 }
 
-// Orphaned reports whether the pod was bound to a previous agent of its node and may still be running. This can happen if the
-// node's machine was replaced. The argument is the ID of the current agent's data directory. A fenced pod is never orphaned,
-// because it stops when the previous agent's lease expires.
+// Orphaned reports whether the pod may still be running under a previous agent of its node. A node gets a new agent when, for
+// example, its machine is replaced. The argument identifies the current agent by the ID of its data directory.
+//
+// A fenced pod is never orphaned, because it stops when the previous agent's lease expires.
 func (p *Pod) Orphaned(instance string) bool {
 	return p.BoundToOther(instance) && p.Binding.Class != spec.Fenced && !p.Phase().Final()
 }
 
-// Orphaned calls [Pod.Orphaned] for the current agent of the pod's node. It returns false if the node has no node info.
+// Orphaned is like [Pod.Orphaned], but looks up the node's current agent in the store. It returns false if that agent is unknown.
 func Orphaned(v *store.View, p *Pod) bool {
 	facts, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
 	return ok && p.Orphaned(facts.Instance)

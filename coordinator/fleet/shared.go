@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// idleTimeout is how long an unused SharedIndex keeps its data. It exceeds the usual interval between metrics scrapes.
+// idleTimeout is how long an unused SharedIndex keeps its data. It is long enough to keep the data between two typical metrics scrapes.
 const idleTimeout = 2 * time.Minute
 
 // SharedIndex is an Index for occasional readers. It is safe for concurrent use. Because the index is large, it is freed when it

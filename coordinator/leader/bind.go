@@ -40,7 +40,8 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		request = append(request, p)
 	}
 	t.mu.Unlock()
-	// Exclude the moving pods from their old nodes. Otherwise, they would still affect affinity and topology spread there.
+	// Treat the moving pods as if they had already left their old nodes. Otherwise, they would still affect affinity and topology
+	// spread there.
 	nodes := t.nodeCache.nodes(&t.index, names)
 	for i := range nodes {
 		n := &nodes[i]
@@ -118,9 +119,9 @@ type choice struct {
 	move     *failover.Move
 }
 
-// txn returns the transaction that writes the new binding. The transaction requires that the pod, its old binding and the new
-// node's info are unchanged. It therefore fails if the new node was deleted. If a fenced pod leaves a lost node, c.extraTxn also
-// requires that this node's lease is still sealed.
+// txn returns the transaction that writes the new binding. The transaction fails if the pod, its old binding or the new node's
+// NodeInfo was changed or deleted. When a fenced pod leaves a lost node, c.extraTxn adds the condition that the lost node's lease
+// is still sealed.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
@@ -140,7 +141,7 @@ func (c *choice) txn() store.Txn {
 	}, c.extraTxn)
 }
 
-// finishBind handles the result of writing a binding. It returns the move that has started, if any.
+// finishBind handles the result of writing a binding. If the binding moves the pod from another node, it returns that Move.
 func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move {
 	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
 	if t.writeFailed(err, "bind pod "+name.String()) {

@@ -42,8 +42,8 @@ var (
 
 // Move asks the agent to stop a pod. The pod is then bound to another node.
 //
-// A pod on a lost node normally moves automatically. Some pods cannot move safely (see fleet.Pod.StayReason and
-// fleet.Index.WaitReason). For such a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true.
+// A pod on a lost node normally moves automatically. Some pods do not, because their old instance may still be running. For such
+// a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true. See fleet.Pod.StayReason and fleet.Index.WaitReason.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -104,7 +104,8 @@ func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	return why
 }
 
-// dropOldBindings deletes old bindings of a pod, after a user has accepted that their processes may still be running.
+// dropOldBindings stops waiting for earlier instances of a pod, by deleting their bindings. A user must have accepted that these
+// instances may still be running.
 func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
 	var gone []store.Write
 	l.deps.Fleet.Read(func(f *fleet.Index) {

@@ -19,8 +19,8 @@ type deploymentMemo struct {
 	due  time.Duration
 }
 
-// deploymentInputs is used to detect changes to a Deployment, apart from changes to its pods. It consists of store revisions and
-// the state of the restart limiter.
+// deploymentInputs contains a Deployment's store revisions and the state of its restart limiter. The leader compares these values
+// to detect changes. They do not cover the Deployment's pods.
 type deploymentInputs struct {
 	deployment, status, history int64
 	deferred                    string
@@ -32,7 +32,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
-	// For each Deployment, add up the store revisions of its history records. A different sum shows that the history has changed.
+	// To detect changes to a Deployment's rollout history, compute a checksum: the sum of the etcd revisions of its entries.
 	revisions := map[string]int64{}
 	for rec := range v.All(store.DeployRevisions) {
 		r := rec.Value.(*spec.DeploymentRevision)

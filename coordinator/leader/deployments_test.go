@@ -106,7 +106,7 @@ func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 				}
 			}
 		}
-		for name, replicas := range map[string]int32{"a": 7, "b": 8, "c": 9} { // two nodes have room for 20
+		for name, replicas := range map[string]int32{"a": 7, "b": 8, "c": 9} { // 24 pods, but the two nodes have room for only 20
 			d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: name, UID: name, Generation: 1}}
 			d.Spec.Replicas = replicas
 			d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}

@@ -20,11 +20,11 @@ type dryRunner struct {
 	until       time.Duration
 }
 
-// feasibilityTTLFactor determines how long a placement.Feasibility is cached, as a multiple of the time that it took to build.
+// feasibilityTTLFactor sets how long dryRunner.fits caches its node data. If building the data took 1 ms, it is cached for 10 ms.
 // Rebuilding therefore uses at most 10% of a CPU.
 const feasibilityTTLFactor = 10
 
-// nodes returns the current nodes in the form that package placement needs. The given pods are not counted on their nodes.
+// nodes returns the current nodes as input for pod placement. It treats the given pods as if they had already left their nodes.
 func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, leave) })
 	return nodes

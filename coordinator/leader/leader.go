@@ -35,15 +35,15 @@ import (
 
 const (
 	// minPause is the minimum delay between a change in the store and the next iteration of the leader loop. The delay lets one
-	// iteration handle many changes. The loop also waits as long as the previous iteration took, so it uses at most half of a
-	// CPU.
+	// iteration handle many changes. If an iteration takes longer than minPause, the following delay is equally long. This limits
+	// the loop to half of a CPU.
 	minPause = 20 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.
 	maxConcurrentWrites = 64
-	// checksPerSecond limits the rate at which silent nodes are checked. A limit is needed because a new leader checks all nodes
-	// while it is also busy with their reconnects.
+	// checksPerSecond limits the rate at which silent nodes are checked. Without a limit, a new leader would check all nodes at
+	// once, while it is already busy with reconnecting agents.
 	checksPerSecond = 1000
 	// checkBurst is the number of node checks that may start at once.
 	checkBurst = 500
@@ -70,11 +70,11 @@ type WitnessRequest struct {
 	Node *fleet.Node
 	// Max is the number of witnesses to ask.
 	Max int
-	// Round varies the choice of witnesses, because some may never respond. It is normally 0, and increases over time while
-	// failover is frozen.
+	// Round selects which witnesses are asked. It is normally 0. While failover is frozen, it increases over time, so that the
+	// leader does not keep asking witnesses that never respond.
 	Round int
-	// Answered contains the witnesses whose last report is still valid. They are not asked again, but are counted as if they had
-	// responded.
+	// Answered contains the witnesses whose last answer about Node is still valid. They are not asked again, but still count
+	// toward the number of answers.
 	Answered map[string]bool
 }
 
@@ -113,8 +113,8 @@ type Deps struct {
 	Events  Events
 	// Wakeup lets other components wake the leader loop. It may be nil.
 	Wakeup Wakeup
-	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. The answer is
-	// not known until the agents have reported. RestartsDeferred may be nil.
+	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. Its second
+	// result is false until the agents have reported on their pods. RestartsDeferred may be nil.
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
@@ -131,7 +131,8 @@ type Metrics interface {
 	Failover(f *spec.Failover)
 }
 
-// Traces records a trace at the end of each move. It receives the current time on the leader's clock and one of the Outcome constants.
+// Traces records a trace when the move of a pod ends. The argument now is a reading of the leader's clock, and outcome is one of
+// the Outcome constants.
 type Traces interface {
 	Moved(m *failover.Move, now time.Duration, outcome string)
 }
@@ -161,7 +162,7 @@ type Leader struct {
 	tracker      *failover.Tracker
 	frozen       string
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
-	riskAccepted map[int64]bool          // epochs of the bindings for which a user has accepted the risk of a second instance
+	riskAccepted map[int64]bool          // by epoch: true if a user has accepted that the pod may run twice
 	avoid        map[spec.ObjectName]avoided
 	checks       map[string]*nodeCheck
 	standby      map[string][]spec.StandbyImage // by node
@@ -184,7 +185,7 @@ func New(cfg Config, deps Deps) *Leader {
 // Wakeup wakes the leader loop after a change that is not visible in the store.
 type Wakeup chan struct{}
 
-// NewWakeup returns a Wakeup for Deps.
+// NewWakeup returns a Wakeup that is ready to use.
 func NewWakeup() Wakeup { return make(Wakeup, 1) }
 
 // Notify wakes the leader loop. It never blocks.

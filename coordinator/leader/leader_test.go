@@ -41,9 +41,9 @@ type world struct {
 	witnesses []string
 	// witnessAsked counts how often each witness was asked about each node.
 	witnessAsked map[string]int
-	// hearing is the name of a witness that gets a response from the agent of every node.
+	// hearing is the name of the only witness that can reach the agents.
 	hearing string
-	// guardAsked counts the checks by guard address.
+	// guardAsked counts how often each guard was contacted. The key is the guard's address.
 	guardAsked map[string]int
 	moved      []*spec.Failover
 	ended      []string // the pod, outcome and last phase of each finished move
@@ -767,7 +767,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		if w.leader.Frozen() == "" {
 			t.Fatal("the next term has forgotten that failover is frozen")
 		}
-		// The loss of the first two nodes does not freeze failover, so the pods of those two nodes may have moved.
+		// Failover freezes only after more than two nodes are lost. The pods of the first two nodes may therefore have moved.
 		left := map[string]bool{}
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cidrAllocation is a pod CIDR that this leader has reserved for a node. The reservation begins before the CIDR is written to the
-// store. It prevents a second allocation of the CIDR while the write's outcome is unknown or the cache is out of date.
+// cidrAllocation is a pod CIDR that this leader has reserved for a node. The leader reserves a CIDR before storing it. So no
+// other node gets that CIDR, even if the write's outcome is unknown or the cache is out of date.
 type cidrAllocation struct {
 	cidr netip.Prefix
 	// revision is the revision at which the CIDR was stored, or 0 until the write is confirmed.
@@ -20,7 +20,8 @@ type cidrAllocation struct {
 
 // allocatePodCIDRs gives a pod CIDR to each node that uses the pod network and has no CIDR yet.
 //
-// Every existing allocation is either in v or in t.podCIDRs. Earlier leaders can no longer write, and v includes all their writes.
+// No CIDR is allocated twice. The view v has all allocations of earlier leaders, which can no longer write. This leader's own
+// allocations are in v or in t.podCIDRs.
 func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
@@ -31,8 +32,8 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		known[n.Name] = n
 	}
 	for name, g := range t.podCIDRs {
-		// Release the reservation once the cache contains the node's CIDR. Also release it if the node was deleted, because a
-		// pending write for a deleted node fails.
+		// t.podCIDRs reserves a newly allocated CIDR until it appears in the cache. If the node was deleted, the CIDR can no
+		// longer be stored, so the reservation ends too.
 		if known[name] == nil || known[name].Network != nil || g.revision != 0 && g.revision <= v.Revision() {
 			delete(t.podCIDRs, name)
 		}

@@ -91,8 +91,8 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 // flaky is a store that drops or delays writes and loses responses.
 type flaky struct {
 	store.Store
-	// fate decides what happens to the next write, which can be applied now, later or never. It also chooses the error that
-	// Commit returns, even if the write succeeds.
+	// fate decides whether the next write is applied now, later or never. If fate returns an error, Commit returns that error
+	// even after a successful write.
 	fate func() (now, later bool, answer error)
 	late []store.Txn
 }

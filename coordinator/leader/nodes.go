@@ -49,7 +49,8 @@ func (t *termState) frozenChanged() {
 	t.deps.Events.Record(ref, spec.EventWarning, "FailoverFrozen", "Failover is frozen: "+t.plan.Frozen)
 }
 
-// collectSignals builds the input for package failover. It also updates each node's fence.Sealer with the node's stored lease.
+// collectSignals gathers the observations from which package failover decides the nodes' verdicts. It also passes each node's
+// stored lease to that node's fence.Sealer.
 func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
@@ -65,7 +66,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
 		if activity.Seen {
-			s.LastSeen = t.cfg.Now() - activity.Ago // use a fresh clock reading, because Ago was measured just above
+			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
 		}
 		if !s.OnTime(now) { // skip healthy nodes, because scanning all their pods is slow
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
@@ -137,8 +138,8 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// checkNodes starts the node checks that the failover plan requests. For all other nodes, it discards the results of earlier
-// checks. If it reaches the rate limit, the leader loop soon runs again and continues with the remaining nodes.
+// checkNodes starts contacting the guard and the witnesses of each node in t.plan.Check. For all other nodes, it discards the
+// results of earlier checks. Checks are rate-limited, so some nodes may have to wait for the next call.
 func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	first := t.nextCheck
 	for i := range nodes {
@@ -224,8 +225,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	return true
 }
 
-// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns the time at which it must run again,
-// which is no later than the next expiry of a sealed lease.
+// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when to call sealLeases again, at the
+// latest when the next sealed lease expires.
 func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string

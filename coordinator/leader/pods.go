@@ -13,7 +13,7 @@ func podRef(p *spec.Pod) spec.ObjectRef {
 	return spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
 }
 
-// candidate is a pod that needs a node. Its extraTxn is merged into the transaction that binds the pod.
+// candidate is a pod that needs a node. The conditions and writes in extraTxn are added to the transaction that binds the pod.
 type candidate struct {
 	pod      *fleet.Pod
 	extraTxn store.Txn
@@ -42,7 +42,8 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 		case !ok:
 		case p.Deleting():
 			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
-		case p.RunsOnce() && p.Binding != nil: // never bind it again, because it may have started since its last report
+		case p.RunsOnce() && p.Binding != nil:
+			// A pod with restartPolicy Never must not move to another node. It may have started since its agent last reported.
 			if !t.restoring {
 				t.failLost(p, extraTxn)
 			}
@@ -65,7 +66,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 	return t.bind(now, v, candidates)
 }
 
-// failLost marks a pod on a lost node as Failed. The transaction includes the conditions returned by mayLeave.
+// failLost marks a pod on a lost node as Failed. extraTxn must come from mayLeave, and is committed in the same transaction.
 func (t *termState) failLost(p *fleet.Pod, extraTxn store.Txn) {
 	cause := "Node " + p.Node() + " was lost"
 	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), extraTxn)); t.writeFailed(err, "fail pod "+p.Key().String()) {
@@ -87,12 +88,14 @@ func mergeTxns(a, b store.Txn) store.Txn {
 	return store.Txn{If: append(a.If, b.If...), Then: append(a.Then, b.Then...)}
 }
 
-// mayLeave reports whether the leader may bind or remove a pod now, although no agent has reported it as stopped. The caller must
-// merge the returned transaction into its write. A bound pod may leave only a lost node, depending on its failover class:
+// mayLeave reports whether the leader may bind or remove a pod now, without waiting for an agent to report it as stopped. The
+// caller must merge the returned transaction into its write.
 //
-//   - A fenced pod waits until the sealed lease has expired. The write fails if the node has reopened the lease since.
-//   - A fast pod leaves immediately. Its old binding stays on record, because its processes may still be running.
-//   - A pod with a StayReason waits until a user accepts the risk.
+// A bound pod may leave its node only if the node is lost. The timing depends on the pod:
+//
+//   - A fenced pod waits until the sealed lease has expired. The caller's write fails if the node has reopened the lease.
+//   - A fast pod leaves immediately. The store keeps a record of its old binding, because its processes may still be running.
+//   - A pod with a StayReason waits until a user accepts the risk of moving it.
 func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok bool) {
 	if p.Binding == nil {
 		return extraTxn, true
@@ -121,7 +124,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 	return extraTxn, false
 }
 
-// beginVoluntaryMove starts to record a move. It is called when a pod has stopped on request and needs another node.
+// beginVoluntaryMove starts to record a pod's move to another node. It is called once the pod has stopped at the leader's request.
 func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return

@@ -13,9 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// The leader pauses between two selections of standby nodes. The pause is the duration of the last selection times
-// standbyPauseFactor, and at least standbyPause. This limits the work to 5% of a CPU, even in a large fleet that changes
-// constantly.
+// After the leader has chosen standby nodes, it pauses before it chooses again. The pause is standbyPauseFactor times as long as
+// the work took, and at least standbyPause. The work therefore uses at most 5% of a CPU.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20
@@ -65,7 +64,8 @@ func runsImages(v *store.View) bool {
 	return false
 }
 
-// chooseStandbys updates StandbyImages, and returns the standby node of each group of pods.
+// chooseStandbys chooses and returns a standby node for each set of replicas, and for each pod without an owner. It also updates
+// the lists that StandbyImages returns.
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
@@ -113,8 +113,8 @@ type podGroup struct {
 	newest *fleet.Pod
 }
 
-// groupPods groups pods by owner and template. It includes a pod only after one of its containers has started from an image. As a
-// result, standby nodes never try to pull a misspelled image.
+// groupPods groups pods by owner and template. It skips pods that have not yet started a container from an image. Their image
+// names may be misspelled, so standby nodes should not pull them.
 func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	byKey := map[groupKey]*podGroup{}
 	for i := range pods {

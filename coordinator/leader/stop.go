@@ -24,9 +24,8 @@ const (
 	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
-// cleanupTxn returns a transaction that completes a pod's deletion or removes the binding of a stopped pod. It returns nil if
-// there is nothing to do. It removes a binding only after the agent has reported the pod as Stopped. For bindings on lost nodes,
-// see mayLeave.
+// cleanupTxn returns a transaction that finishes deleting a pod, or unbinds a stopped pod. It returns nil if there is nothing to
+// do. A binding is removed only after the agent has reported the pod as Stopped. For pods on lost nodes, see mayLeave.
 func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
@@ -37,7 +36,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 			return nil
 		}
 		return &store.Txn{If: []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}}, Then: []store.Write{{Key: store.StopKey(name)}}}
-	case p.Stopped() && p.RunsOnce() && p.Started(): // agents of older versions don't report Failed
+	case p.Stopped() && p.RunsOnce() && p.Started(): // mark the pod as Failed here, because older agents do not
 		return new(failTxn(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
 		// Keep the status, so that the pod keeps its restart counts on the next node.
@@ -61,9 +60,9 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// failTxn returns a transaction that marks a pod as Failed on behalf of its agent. The pod's processes must have exited. Like
-// every finished pod, the pod keeps its binding. The status has Stopped set, so the pod is no longer sent to the node as an
-// assignment.
+// failTxn returns a transaction that marks a pod as Failed, which normally its agent does. The pod's processes must have exited.
+// The pod keeps its binding, as all finished pods do. It is also marked as Stopped, so the coordinator no longer sends it to the
+// agent.
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
@@ -75,8 +74,8 @@ func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	}
 }
 
-// keepOldBinding returns a write that records the pod's current binding as an old binding. The record shows that the pod's
-// processes may still be running on that node.
+// keepOldBinding returns a write that saves a copy of the pod's binding. The copy records that the pod's processes may still be
+// running on its old node.
 func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }

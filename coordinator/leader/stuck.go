@@ -34,8 +34,8 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 	}
 }
 
-// stuckReason returns the reason why a pod cannot start on its node, or "" if the pod should stay. The reason is a phrase about
-// the node, such as "can't start pods".
+// stuckReason explains why a pod cannot start on its node and must leave it. The result describes the node, for example "can't
+// start pods". It is "" if the pod does not need to leave.
 func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	h := p.Current()
 	switch {

@@ -31,8 +31,8 @@ type termState struct {
 	nextCheck    int                       // index of the node at which checkNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the last view of the store that was fully processed, or nil if work remains. Even if the store does not
-	// change, reconcile must run again at termState.due.
+	// reconciled is the last view of the store that reconcile fully processed, or nil if work remains. The field "due" is when
+	// reconcile must run again, even if the store has not changed.
 	reconciled  *store.View
 	due         time.Duration
 	deployments map[string]deploymentMemo // by Deployment UID
@@ -112,11 +112,11 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 // pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
 //
-// The first two arguments say when the loop woke up and how late it was.
+// The first argument is the monotonic time at which the loop woke up. The second is how much later than planned that was.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Read the store cache first, and then the clock. The wait for a sealed lease starts when the leader sees the seal, so an
-	// earlier timestamp would shorten the wait.
+	// Read the clock after the cache. When the cache first shows a sealed lease, the leader starts waiting for that lease to
+	// expire. An earlier start time would make the wait too short.
 	now := t.cfg.Now()
 	lag += now - woke
 	t.index.Update(v)
@@ -173,10 +173,11 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 	t.trackMoves(now)
 }
 
-// afterRestore handles the waiting period after a restore from a snapshot. It gives new epochs to the restored bindings that no
-// agent has confirmed (see restored.Recovery.Rewrites). It also ends the waiting period when no time is left.
+// afterRestore runs while the cluster recovers from a snapshot. It gives a new epoch to each restored pod that its agent has not
+// reported (see restored.Recovery.Rewrites). It ends the recovery when the remaining waiting time reaches 0.
 //
-// It returns the time at which it must run again, and whether reconcile must skip its remaining steps.
+// The first result is when to call afterRestore again. If the second result is true, the caller must skip the rest of this
+// reconciliation.
 func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {
@@ -185,7 +186,7 @@ func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []
 		}
 	}
 	if len(txns) > 0 {
-		return now, true // continue when the cache includes these writes
+		return now, true // reconcile again once the store's cache shows the rewritten bindings
 	}
 	if left > 0 {
 		if txn, ok := t.deps.Restored.MarkReplaced(v, pods); ok {

@@ -39,8 +39,8 @@ type Config struct {
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this coordinator is certainly the only active one. If Certain is nil, this is always assumed. The
-	// function must not block, because Renew calls it while holding a node's lock.
+	// Certain reports whether this coordinator is sure that no other coordinator is active. A nil function counts as true.
+	// Certain must not block, because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
@@ -57,7 +57,7 @@ type Hello struct {
 type Opened struct {
 	// Revision is the revision at which the lease was stored. The session's assignments must be read at this revision or later.
 	Revision int64
-	// TTL is the longest time for which an acknowledged renewal is valid.
+	// TTL is the maximum duration of the lease after each renewal.
 	TTL time.Duration
 	// RenewEvery is the agent's renewal interval.
 	RenewEvery time.Duration
@@ -90,7 +90,7 @@ type slot struct {
 	lastSeen        time.Duration
 	seen            bool
 	restartDeadline time.Duration
-	lower           *pendingWrite // a write that restores the normal TTL, queued for lowerAll
+	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
 }
 
 // pendingWrite is a write that restores the normal TTL of a lease that was extended for a shutdown. The write succeeds only if
@@ -141,8 +141,8 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec converts a lease from package fence to its stored form. It leaves NodeLease.Certainty zero, because only several active
-// coordinators would need that field.
+// Spec converts a lease to its stored form. It does not set NodeLease.Certainty, which is reserved for clusters with several
+// active coordinators.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -151,7 +151,7 @@ func Spec(r fence.Record) *spec.NodeLease {
 	}
 }
 
-// slot returns the in-memory lease state of a node. On first use, it creates that state from the cached lease.
+// slot returns the in-memory lease state of a node. On first use, it loads that state from the store's cache.
 func (l *Leases) slot(node string) *slot {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -219,7 +219,7 @@ func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	}
 }
 
-// markOpen records that a session is open. It returns ErrSealed if a newer lease record has already been observed.
+// markOpen records that a session is open. It returns ErrSealed if the coordinator has already seen a later revision of the node's lease.
 func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.Duration, rec fence.Record, revision int64) error {
 	s.mu.Lock()
 	if !s.grantor.Opened(received, rec, revision) {
@@ -279,9 +279,10 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	return Ack{TTL: ttl}, nil
 }
 
-// Revision returns the current revision of a session's lease record, or false if the session is over. Writes on behalf of a
-// session use this revision as a condition. The revision also changes when the lease is extended for a shutdown, and when that
-// extension ends.
+// Revision returns the revision of the node's stored lease, or false if the given session is over. Callers make their writes
+// conditional on this revision, so that an old session cannot write.
+//
+// The revision can change during a session: when the TTL is extended for a shutdown, and when it returns to normal.
 func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -309,7 +310,7 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	}
 }
 
-// Activity returns the current activity of a node.
+// Activity returns the current state of a node's session and lease.
 func (l *Leases) Activity(node string) Activity {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -322,8 +323,8 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// Run watches the stored leases until ctx is canceled. When the leader asks to seal a lease, Run completes the seal. It also
-// restores the normal TTL of leases that were extended for a shutdown.
+// Run watches the stored leases until ctx is canceled, and seals a lease when the leader asks for it. If a coordinator has
+// extended leases before its shutdown, Run restores their normal TTL.
 func (l *Leases) Run(ctx context.Context) error {
 	var lowering sync.WaitGroup
 	defer lowering.Wait()
@@ -346,9 +347,9 @@ func (l *Leases) Run(ctx context.Context) error {
 	return nil
 }
 
-// observe processes a stored lease. If the leader has asked to seal the lease, observe stops acknowledging renewals and stores
-// how long the lease remains valid. It retries that write on errors. It also seals leases that were granted before this
-// coordinator restarted.
+// observe handles a lease record from the store. If the leader has asked to seal the lease, the coordinator stops acknowledging
+// renewals. observe then stores how long the lease remains valid, and retries on errors. This also applies to leases that were
+// granted before this coordinator restarted.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)
@@ -374,7 +375,7 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	}
 }
 
-// update stores the lease rec. If the write succeeds, it also updates the node's in-memory lease state.
+// update writes a node's lease to the store. If the write succeeds, it also updates the lease in memory.
 func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
 	written, err := l.write(ctx, node, rec, revision)
 	if err == nil {

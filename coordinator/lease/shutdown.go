@@ -58,7 +58,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	}
 }
 
-// extendOne stores the longer shutdown TTL in the lease of a connected node, and reports whether it succeeded.
+// extendOne extends the lease of a connected node before the coordinator shuts down. It reports whether the longer TTL was stored.
 func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
@@ -83,8 +83,9 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	}
 }
 
-// checkExtension reports whether a renewal was acknowledged with the extended TTL, and whether the session is closed. If the
-// session closed before such a renewal, checkExtension restores the old TTL.
+// checkExtension reports the progress of extending a node's lease. The first result is true once a renewal was acknowledged with
+// the longer TTL. The second is true if the node's session is closed. If the session closed before such a renewal, checkExtension
+// restores the old TTL.
 func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
 	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
@@ -103,8 +104,8 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	return acked, closed
 }
 
-// lowerAll restores the normal TTL of leases that were extended for a shutdown. Renew queues these writes. If a write fails, the
-// node's next renewal queues it again.
+// lowerAll restores the normal TTL of leases that were extended for a shutdown. It writes the lease updates that Renew has
+// queued. If an update fails, the node's next renewal queues it again.
 func (l *Leases) lowerAll(ctx context.Context) {
 	for node, s := range l.allSlots() {
 		s.mu.Lock()

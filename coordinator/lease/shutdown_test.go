@@ -25,7 +25,7 @@ func (b *bench) startExtending() <-chan int {
 func TestExtensionWaitsForAcknowledgedRenewal(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		b.renew(1, 0) // this renewal comes before the TTL is extended, so it must not count
+		b.renew(1, 0) // this renewal gets the normal TTL, so the lease must not count as extended
 		n := b.startExtending()
 		time.Sleep(time.Second)
 		select {

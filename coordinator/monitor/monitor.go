@@ -43,7 +43,7 @@ var help = telemetry.Help{
 // Register adds the metrics about the cluster's state to m.
 func Register(m *telemetry.Metrics, index *fleet.SharedIndex) error {
 	return m.Observe(help, func(report telemetry.Report) {
-		// The leader also uses the index. To avoid blocking the leader, hold the lock only while copying.
+		// index.Read holds a lock that the leader also needs. So only copy the data there, and compute the metrics afterwards.
 		var v *store.View
 		var nodes []fleet.Node
 		var pods []fleet.Pod

@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked decides when a pod's images count as rare. If at most this many nodes have the images, the scheduler ranks all
-	// of those nodes first. For more common images, it soon finds such a node in the normal order.
+	// maxPreranked limits a shortcut for rare images. If at most this many nodes have a pod's images, the scheduler examines
+	// those nodes first.
 	maxPreranked = 256
 )
 
@@ -31,7 +31,7 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	p.Images = slices.Compact(p.Images)
 }
 
-// noSpaceFor returns an image of the pod for which the node recently ran out of disk space. It returns "" if there is none.
+// noSpaceFor checks whether the node recently ran out of disk space while pulling one of the pod's images. It returns that image, or "".
 func (n *node) noSpaceFor(p *Pod) string {
 	for _, image := range n.NoSpaceFor {
 		if slices.Contains(p.Images, image) {
@@ -93,16 +93,16 @@ func contains(sorted []int32, node int32) bool {
 	return found
 }
 
-// imagePenalty worsens the rank of nodes that lack one of a pod's images. It preserves the relative order of those nodes.
+// imagePenalty makes the scheduler prefer nodes that already have all of a pod's images. The order among the other nodes does not change.
 type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is added to the load of a node that lacks an image. It is pullPenalty times the load of the pod.
+	// load is the extra load that the scheduler assumes for a node that must pull an image. It equals pullPenalty copies of the pod.
 	load int64
 }
 
-// missingOn reports whether a node lacks an image and therefore gets the penalty. The receiver may be nil.
+// missingOn reports whether the node lacks one of the pod's images. It returns false if p is nil.
 func (p *imagePenalty) missingOn(node int32) bool { return p != nil && !contains(p.holders, node) }
 
 func (p *imagePenalty) adjustScore(w score) score {
@@ -116,7 +116,7 @@ func (p *imagePenalty) adjustUsage(s usage) usage {
 	return s
 }
 
-// preferImages makes the new node queue s prefer the nodes that have the pod's images.
+// preferImages makes a newly created search prefer the nodes that already have the pod's images.
 func (f *scheduler) preferImages(s *search, p *Pod) {
 	if len(p.Images) == 0 {
 		return
@@ -133,9 +133,10 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that a node in s.unvisited can have. If few nodes have the pod's images, preferImages has
-// already queued them all. Every remaining node then lacks an image, so the result includes the image penalty. The scheduler can
-// then stop early instead of visiting every node.
+// nextUnvisited returns the best rank that a node in s.unvisited can have, or false if no node is left.
+//
+// If few nodes have the pod's images, they are skipped, because preferImages has already ranked them. The other nodes would have
+// to pull an image, so the returned rank includes that cost.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

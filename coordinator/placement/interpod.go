@@ -11,11 +11,11 @@ import (
 
 // topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains maps each node index to the node's domain, or to -1 if the node lacks the label.
+	// domains maps each node index to the node's topology domain, or to -1 if the node lacks the topologyKey label.
 	domains []int32
-	// size is the number of domains.
+	// size is the number of topology domains.
 	size int
-	// incomplete is true if some node lacks the label.
+	// incomplete is true if some node lacks the topologyKey label.
 	incomplete bool
 }
 
@@ -40,19 +40,21 @@ func (c *counter) add(node int32) {
 	c.total++
 }
 
-// term is the combined effect of all placed pods that have the same affinity or anti-affinity term. It applies to each new pod
-// that matches the term.
+// term is an affinity or anti-affinity term of pods that are already placed. Pods with equal terms share one value. It affects
+// the placement of each new pod that it matches.
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// forbidden counts, per domain, the pods whose required anti-affinity contains this term. It is nil if there are no such pods.
+	// forbidden counts the placed pods that have this term as a required anti-affinity. It is indexed by topology domain, and is
+	// nil if there are no such pods.
 	forbidden []int32
-	// weights sums up, per domain, the weights of the placed pods that have this term as a preference. Anti-affinity weights are
-	// negative. The slice is nil if there are no such pods.
+	// weights has this term's total weight in each topology domain. Each placed pod that lists the term as preferred adds to it.
+	// Anti-affinity weights are negative. The slice is nil if there are no such pods.
 	weights []int64
 }
 
-// contribution is what one placed pod adds to term.forbidden or term.weights, for one of its affinity or anti-affinity terms.
+// contribution is the effect of one affinity or anti-affinity term of a placed pod. It forbids the pod's topology domain for
+// matching pods, or changes that domain's score.
 type contribution struct {
 	term     *term
 	required bool
@@ -94,11 +96,12 @@ type interPodState struct {
 	podSets       map[string]*podSet
 }
 
-// interPodRules contains the inter-pod rules that apply to the pod being placed. Pods with the same requirements share them.
+// interPodRules contains the inter-pod rules that apply to the pod being placed. Pods with the same placement requirements share
+// one interPodRules value.
 type interPodRules struct {
 	// antiAffinity has one counter for each required anti-affinity term.
 	antiAffinity []*counter
-	// matchingTerms lists the affinity and anti-affinity terms of placed pods that match this pod.
+	// matchingTerms lists the affinity and anti-affinity terms that select this pod. They belong to pods that are already placed.
 	matchingTerms []*term
 	// affinity has one counter for each required affinity term.
 	affinity []*counter
@@ -109,15 +112,15 @@ type interPodRules struct {
 	// soft contains the topology spread constraints with ScheduleAnyway.
 	soft          []*spread
 	preferred     []preferredTerm
-	weightedTerms []*term // the matchingTerms that are preferences
+	weightedTerms []*term // the preferred affinity and anti-affinity terms of placed pods that match this pod
 	// contributions describes how the pod's own affinity terms affect later pods, once it is placed.
 	contributions []contribution
-	// counted lists the counters that increase when the pod is placed.
+	// counted lists the pod counters whose selectors match this pod. Placing the pod increments them.
 	counted []*counter
 	podSet  *podSet
-	// terms is how many elements of scheduler.termList syncInterPodRules has processed.
+	// terms is the index in scheduler.termList at which the next call of syncInterPodRules continues.
 	terms int
-	// counters is how many elements of scheduler.counters syncInterPodRules has processed.
+	// counters is the index in scheduler.counters at which the next call of syncInterPodRules continues.
 	counters int
 }
 
@@ -201,7 +204,7 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf returns how a pod's affinity and anti-affinity terms affect later pods, once it is placed. Results are cached.
+// contributionsOf returns how a pod's affinity and anti-affinity terms affect the pods that are placed after it. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -227,8 +230,8 @@ func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contri
 	return out
 }
 
-// contributionOf returns how one affinity term of a placed pod affects later pods. A weight of 0 means that t is a required
-// anti-affinity term.
+// contributionOf returns the effect of t, an affinity term of a pod on a node, on the placement of other pods. Pass a weight of 0
+// for a required anti-affinity term.
 func (f *scheduler) contributionOf(namespace string, t *spec.PodTerm, weight int64) contribution {
 	f.writer.b = f.writer.b[:0]
 	f.writer.text(namespace)
@@ -272,7 +275,8 @@ func (f *scheduler) count(c *counter) *counter {
 	return c
 }
 
-// initInterPodRules creates the pod counters for the inter-pod rules of p, and stores them in s.
+// initInterPodRules prepares s to check the pod's affinity, anti-affinity and topology spread rules. It creates counters for the
+// pods that these rules select.
 func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	if !f.interPod {
 		return
@@ -354,7 +358,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 }
 
 // eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
-// Otherwise a lost zone would count as the emptiest domain, and maxSkew would keep its pods out of the other zones.
+// Otherwise a lost zone would count as a zone with too few pods, and maxSkew would block failover to the other zones.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready {
 		return false
@@ -366,8 +370,8 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 		n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
 }
 
-// syncInterPodRules finds the affinity terms and pod counters that match p, and adds them to s. It checks only those created
-// since s was last used.
+// syncInterPodRules updates s with the affinity terms that match p, and with the counters that must count p. It skips the terms
+// and counters that an earlier call has checked for s.
 func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	for ; s.terms < len(f.termList); s.terms++ {
 		if t := f.termList[s.terms]; t.matches(p.Name.Namespace, p.Labels) {
@@ -387,7 +391,7 @@ func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	}
 }
 
-// countPlaced adds a newly placed pod to the inter-pod state.
+// countPlaced adds a newly placed pod to the counters for pod affinity, anti-affinity and topology spread.
 func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	if !f.interPod {
 		return

@@ -370,7 +370,7 @@ func TestEachNodeIsExplained(t *testing.T) {
 	}
 }
 
-// placedPod is a pod with its node, for the reference implementation.
+// placedPod is a pod that is already on a node. It is an input of violatedRule.
 type placedPod struct {
 	node      *Node
 	namespace string

@@ -25,7 +25,7 @@ type node struct {
 // owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod reserves resources and host ports for a pod. The owner argument is a result of scheduler.owner, and may be -1.
+// addPod reserves resources and host ports for a pod. The owner argument is the index of the pod's owner (see scheduler.owner), or -1.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes

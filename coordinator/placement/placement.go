@@ -1,10 +1,11 @@
 // Package placement is muster's scheduler. It chooses a node for each pod, or explains why no node fits. It does no I/O, and its
 // results are deterministic and independent of the order of the nodes. Package leader writes the resulting bindings.
 //
-// Nodes are filtered (node.go, interpod.go) and then ranked (rank.go). Most rules only get stricter as more pods are placed, so
-// similar pods share a priority queue of nodes (scheduler.go). Pod affinity and topology spread can also make a node better, so
-// pods that use them scan the nodes instead (scan.go). images.go and standby.go avoid image pulls during a failover, and
-// reason.go has the explanations.
+// Nodes are filtered (node.go, interpod.go) and then ranked (rank.go). Under most rules, placing a pod can only make a node's
+// rank worse. Similar pods can therefore reuse one priority queue of nodes (scheduler.go). With pod affinity or topology spread,
+// a rank can also improve. For pods with these rules, the scheduler scans the nodes instead (scan.go).
+//
+// images.go and standby.go avoid image pulls during a failover. reason.go explains why a pod does not fit.
 package placement
 
 import (
@@ -18,7 +19,8 @@ type Need uint8
 
 // The node features that a pod may need.
 const (
-	// Images means that the node accepts containers that specify an image. The node may either run the image or ignore it.
+	// Images means that the node accepts containers that specify an image. A node without RunImages ignores the image, and runs
+	// the container's command as a host program.
 	Images Need = 1 << iota
 	// Mounts means that containers get mount namespaces.
 	Mounts
@@ -28,8 +30,8 @@ const (
 	Privilege
 	// ImageRoot means that a container may run as root if it specifies an image. Every node with RunImages or Privilege has this feature.
 	ImageRoot
-	// RunImages means that the node runs containers from their images. Other nodes ignore the image, so they cannot run a
-	// container that has no command.
+	// RunImages means that the node runs containers from their images. Other nodes can only run a container's command as a host
+	// program, so the container must specify a command.
 	RunImages
 )
 
@@ -49,8 +51,8 @@ type Node struct {
 	LastChoice bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
-	// NoImages explains why the node is unable to run images. It is empty if the node can run them, or if the agent's --images
-	// flag disables them.
+	// NoImages explains why the node cannot run containers from images. It is empty if the node can. It is also empty if images
+	// were disabled on purpose, with the agent's --images flag.
 	NoImages string
 	// Images lists the node's stored images.
 	Images []spec.NodeImage
@@ -78,7 +80,7 @@ type Bound struct {
 	HostPorts []spec.HostPort
 	Namespace string
 	Labels    map[string]string
-	// Affinity may be nil. Its inter-pod terms also affect where new pods go.
+	// Affinity may be nil. The pod affinity and anti-affinity of a bound pod also affect where new pods are placed.
 	Affinity *spec.Affinity
 	// Terminating is true if the pod is being deleted. Topology spread ignores such pods.
 	Terminating bool
@@ -189,7 +191,8 @@ func (r *Round) Place(p *Pod) Result { return r.scheduler.place(p) }
 // Refusal explains why a pod does not fit on a node. Why is empty if the pod fits.
 type Refusal struct{ Node, Why string }
 
-// Explain returns a Refusal for each node, sorted by node name.
+// Explain checks the pod against every node, and returns the reasons why it does not fit. The result has one entry per node,
+// sorted by node name.
 func Explain(nodes []Node, pod Pod) []Refusal {
 	f := newScheduler(nodes, []Pod{pod})
 	s := f.search(&pod)

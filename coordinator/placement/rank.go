@@ -2,8 +2,8 @@ package placement
 
 import "cmp"
 
-// rank orders the nodes for a pod: by score, then by usage, then by name. Lower is better. Without inter-pod preferences, the
-// rank of a node can only get worse as more pods are placed.
+// rank is the sort key for choosing a pod's node: score first, then usage, then node name. Lower is better. Placing more pods
+// never improves a node's rank, unless the pod has preferences about other pods.
 type rank struct {
 	score
 	usage
@@ -16,11 +16,12 @@ type score struct {
 	pulls      bool // a moving pod would have to wait for an image pull
 	lastChoice bool
 	softTaints int32 // number of untolerated PreferNoSchedule taints
-	weight     int64 // total weight of the matching affinity preferences, times -1
-	skew       int64 // number of matching pods in the node's domains (ScheduleAnyway constraints only)
+	weight     int64 // total weight of the matching affinity preferences, negated so that lower is better
+	skew       int64 // for ScheduleAnyway spread constraints: number of matching pods in the node's topology domains
 }
 
-// usage orders nodes with equal scores: fewest pods of the same owner first, then lowest load, then fewest pods.
+// usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest pods of the new
+// pod's owner wins. After that, the lowest load wins, and then the fewest pods in total.
 type usage struct {
 	load        int64
 	owned, pods int32

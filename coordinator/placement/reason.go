@@ -66,18 +66,18 @@ var texts = [reasons]string{
 	skewed:               "beyond maxSkew of topologySpreadConstraints",
 }
 
-// missing maps each bit of Need to the reason for rejecting a node without that feature.
+// missing lists the reasons for rejecting a node that lacks a feature. The index is the feature's bit position in a Need value.
 var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand}
 
 // These constants limit the length of the message that explains why a pod does not fit.
 const (
-	// maxTaint is the maximum length of a taint in the message, in bytes.
+	// maxTaint is the maximum number of bytes that are printed for one taint.
 	maxTaint = 80
 	// maxParts is the maximum number of reasons in the message.
 	maxParts = 6
 )
 
-// nodeSpecific reports whether the text of a reason depends on the node.
+// nodeSpecific reports whether the message for r includes details of the rejected node.
 func (r reason) nodeSpecific() bool {
 	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
 }
@@ -106,7 +106,7 @@ func (r reason) text(n *node, p *Pod) string {
 // tally counts rejected nodes by reason.
 type tally struct {
 	counts [reasons]int
-	// byText counts the reasons whose text depends on the node.
+	// byText is used instead of counts if the reason's message differs between nodes, as for an untolerated taint.
 	byText map[reasonText]int
 }
 
@@ -126,7 +126,7 @@ func (t *tally) add(r reason, n *node, p *Pod) {
 	t.byText[reasonText{r, r.text(n, p)}]++
 }
 
-// explain formats the tally, with the most frequent reasons first.
+// explain returns a message that lists why the nodes were rejected for p, with the most frequent reasons first.
 func (t *tally) explain(nodes int, p *Pod) string {
 	if nodes == 0 {
 		return "0/0 nodes fit: there are no nodes"

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// This file finds the best node by a linear scan. A scan is needed if the placement of one pod can improve a node's rank for the
-// next pod.
+// This file finds the best node by a linear scan. A scan is needed if placing one pod can make a node a better choice for the
+// next pod, as with pod affinity.
 
-// scanState is the state that scheduler.scan keeps between pods with the same requirements.
+// scanState caches data for scheduler.scan. It is reused for pods that have the same requirements.
 type scanState struct {
 	// order contains the nodes that pass filterStatic. It is nil before the first scan.
 	*order
@@ -16,13 +16,13 @@ type scanState struct {
 	bestNodeScore score
 }
 
-// order is a list of nodes sorted by usage, best first.
+// order is a list of nodes sorted by usage, lowest first.
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages contains the sort key of each node, by node index.
+	// usages[i] is the resource usage of node i, which is its sort key.
 	usages []usage
-	// logged is the number of placements in scheduler.log that the order already reflects.
+	// logged is the length of scheduler.log when the nodes were last sorted. That log has one entry for each placed pod.
 	logged int
 }
 
@@ -30,7 +30,7 @@ func (o *order) compare(a, b int32) int {
 	return cmp.Or(o.usages[a].compare(&o.usages[b]), cmp.Compare(a, b))
 }
 
-// update repositions the nodes that have received pods since the last call.
+// update keeps o.nodes sorted by usage. It moves each node that has received pods since the last call.
 func (o *order) update(f *scheduler) {
 	for ; o.logged < len(f.log); o.logged++ {
 		i := f.log[o.logged]
@@ -38,7 +38,7 @@ func (o *order) update(f *scheduler) {
 		if !found {
 			continue // filterStatic rejected the node
 		}
-		// Usage only grows, so the node can only move toward the end.
+		// Placing a pod only increases a node's usage, so the node can only move toward the end of o.nodes.
 		o.usages[i] = o.usageOf(f.nodes[i])
 		behind, _ := slices.BinarySearchFunc(o.nodes[from+1:], i, o.compare)
 		copy(o.nodes[from:], o.nodes[from+1:from+1+behind])
@@ -112,8 +112,8 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 // noDomainSkew is the skew of a node without the topology label. It exceeds every real skew.
 const noDomainSkew = 1 << 40
 
-// scoreBound returns a score that is at least as good as the score of every node. It assumes the best domain for each preference,
-// even if no single node is in all of those domains.
+// scoreBound returns a score that no node can beat. For each of the pod's placement preferences, it assumes the best topology
+// domain. There may be no node that is in all of those domains.
 func (s *search) scoreBound() score {
 	w := s.bestNodeScore
 	for i := range s.preferred {

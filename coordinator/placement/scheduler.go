@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// none is a special index, which means that there is no owner, domain or node.
+// none is an index that refers to nothing. It is used for pod owners, topology domains and nodes.
 const none = -1
 
 // scheduler is the state of one round of placement.
@@ -29,8 +29,8 @@ type scheduler struct {
 	interPodState
 }
 
-// ranking is a snapshot of the schedulable nodes, sorted with the best node first. Pods of different owners share it as their
-// starting point. The order therefore ignores how many pods of each owner a node runs.
+// ranking is a snapshot of the schedulable nodes, sorted with the best node first. One ranking can be used for pods of different
+// Deployments. The order therefore ignores how many replicas of a Deployment each node runs.
 type ranking struct {
 	ranks []rank
 	// at is the number of pods that had been placed when the nodes were ranked, or -1 before the first ranking.
@@ -40,20 +40,20 @@ type ranking struct {
 	toleratesCordon bool
 }
 
-// rankingTTL is the number of placed pods after which a cached ranking of the nodes is rebuilt.
+// rankingTTL is how many pods may be placed before a cached ranking of the nodes must be rebuilt.
 const rankingTTL = 64
 
 // search is a priority queue of nodes. All pods with the same placement requirements share one search (see keyWriter.shape).
 //
-// The queued ranks are updated lazily. This works because a node's rank can only get worse when pods are placed. If the rank at
-// the head of the queue is still up to date, no other node can be better. A node that did not fit is never tried again.
+// Placing a pod can only make a node's rank worse, so ranks are updated lazily. If the first node's rank is still up to date,
+// that node is the best one. If a pod does not fit on a node, the node is never tried again.
 type search struct {
 	owner        int32
 	preferences  []preference
 	unvisited    []rank            // the nodes not yet examined, in the order of the initial ranking
-	visited      []rank            // min-heap of the re-ranked nodes that may still fit
+	visited      []rank            // min-heap of the examined nodes on which the pod may still fit
 	explanations map[string]string // cached results of scheduler.explain, keyed by Pod.ExcludeNode
-	explainedAt  int               // value of scheduler.placed when the explanations were cached
+	explainedAt  int               // how many pods had been placed when the explanations were cached
 	images       *imagePenalty     // nil for pods without images
 	interPodRules
 	scanState
@@ -105,7 +105,8 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the initial ranking of the nodes for p. Pods with the same tolerations and preferred node affinity share it.
+// rankingFor returns the initial ranking of the nodes for p. Pods share one ranking if they have the same tolerations and the
+// same preferred node affinity.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -125,7 +126,7 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 	return st
 }
 
-// refresh rebuilds a ranking from the current state of the nodes.
+// refresh fills st with the nodes that are currently schedulable, best node first.
 func (f *scheduler) refresh(st *ranking) {
 	st.ranks, st.at = make([]rank, 0, len(f.nodes)), f.placed
 	unowned := &search{owner: none, preferences: st.preferences}
@@ -137,7 +138,8 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the priority queue of nodes for p, and creates it on first use. Pods with the same placement requirements share one.
+// search returns the priority queue of candidate nodes for a pod, and creates it on first use. Pods with the same placement
+// requirements share a queue.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -153,8 +155,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a pod does not fit on a node, if any. findInIndex does not try a rejected node again for similar
-// pods, unless the reason was Pod.ExcludeNode.
+// filter returns the reason why a pod does not fit on a node, if any. A rejection must also be valid for later pods with the same
+// requirements, because findInIndex skips the node for them. The only exception is a rejection due to Pod.ExcludeNode.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -232,7 +234,7 @@ func (f *scheduler) explain(s *search, p *Pod) string {
 	return why
 }
 
-// pop removes and returns the best queued rank.
+// pop removes the best node from the queue and returns its rank. It returns false if the queue is empty.
 func (s *search) pop() (rank, bool) {
 	if first, ok := s.nextUnvisited(); ok && (len(s.visited) == 0 || compare(&first, &s.visited[0]) < 0) {
 		s.unvisited = s.unvisited[1:]
@@ -260,7 +262,7 @@ func (s *search) pop() (rank, bool) {
 	}
 }
 
-// push adds a rank to the heap. It does not use container/heap, because that package would allocate memory for each element.
+// push adds r to the heap s.visited. It does not use container/heap, because that package would allocate memory for each element.
 func (s *search) push(r rank) {
 	s.visited = append(s.visited, r)
 	for i := len(s.visited) - 1; i > 0; {

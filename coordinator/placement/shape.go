@@ -82,7 +82,6 @@ func (w *keyWriter) podAffinity(a *spec.PodAffinity) {
 	}
 }
 
-// interPodTerms writes pod affinity and pod anti-affinity.
 func (w *keyWriter) interPodTerms(a *spec.Affinity) {
 	w.podAffinity(&a.Pod)
 	w.podAffinity(&a.PodAnti)
@@ -184,8 +183,8 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	}
 }
 
-// preferences builds a key from the pod's preferred node affinity and tolerations. Pods with the same key start from the same
-// ranking of the nodes.
+// preferences builds a cache key from the pod's tolerations and its preferred node affinity. Pods with the same key share their
+// initial ranking of the nodes.
 func (w *keyWriter) preferences(p *Pod) {
 	w.b = w.b[:0]
 	if len(p.Tolerations) == 0 && (p.Affinity == nil || len(p.Affinity.Node.Preferred) == 0) {

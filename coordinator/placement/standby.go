@@ -11,18 +11,17 @@ import (
 type Group struct {
 	// Pod is an example of the pods in the group. It must have at least one image.
 	Pod Pod
-	// Nodes lists the nodes that run pods of the group.
+	// Nodes lists the nodes on which these pods run.
 	Nodes []string
-	// Standby is the standby node that was previously chosen for this group, if any.
+	// Standby is the standby node that was previously chosen for these pods, if any.
 	Standby string
 }
 
-// Standbys chooses a standby node for each group. That node should pull the group's images ahead of a failover. The result for a
-// group is "" if no node is suitable.
+// Standbys chooses a standby node for each group of pods. That node should pull the group's images ahead of a failover. The
+// result for a group is "" if no node is suitable.
 //
-// A suitable node can run images, has room for the pod, passes the pod's filters, and does not run a pod of the group yet.
-// Inter-pod rules are ignored, because their effect depends on which node is lost. Each node gets at most spec.MaxStandbyImages
-// images.
+// A node is suitable if it supports images, could run Group.Pod, and does not run a pod of the group yet. Inter-pod rules are
+// ignored, because their effect depends on which node is lost. Each node gets at most spec.MaxStandbyImages images.
 //
 // If several nodes match the pod's preferences equally well, a node that already has the images is chosen. If there is still a
 // tie, the previous standby node is chosen.
@@ -90,9 +89,9 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields possible standby nodes: first the nodes that have the group's images, and then all nodes. In both lists, the
-// previous standby node comes first. The other nodes follow, starting at an offset that is a hash of the image names. As a
-// result, groups with the same images share a node, and other groups are spread over the fleet.
+// candidates yields possible standby nodes in two passes: first the nodes that already have the images of g.Pod, then all nodes.
+// Each pass begins with the previous standby node, if it qualifies. A hash of the image names selects where the pass continues.
+// Pods with the same images therefore share a standby node, and different images are spread over the cluster.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

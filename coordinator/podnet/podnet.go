@@ -41,7 +41,7 @@ func Check(pool netip.Prefix) error {
 	return nil
 }
 
-// Node describes a node to Decide.
+// Node is the information about a node that is needed to allocate pod CIDRs.
 type Node struct {
 	Name string
 	// Address is the node's IP address, if known. A CIDR that contains it is never allocated.
@@ -63,7 +63,7 @@ type Allocation struct {
 func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // used ranges larger than a /24
-	taken := map[netip.Prefix]bool{} // each /24 that contains a used range or address
+	taken := map[netip.Prefix]bool{} // the /24 ranges that are partly or fully in use
 	take := func(p netip.Prefix) {
 		if p.Bits() < Bits {
 			large = append(large, p)

@@ -26,7 +26,7 @@ func (c Cost) PerMinute() time.Duration {
 	return time.Duration(c.AttemptsPerMinute * float64(c.CPU))
 }
 
-// Cost returns the current cost of a probe. Both fields are negative if the probe is unknown or has no attempts.
+// Cost returns the current cost of a probe. If the probe is unknown or has no attempts, AttemptsPerMinute and CPU are negative.
 func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	recent := t.Recent(id)
 	t.mu.Lock()
@@ -38,8 +38,8 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
-// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The last argument is the time since
-// the latest attempt arrived. The probe counts as idle if that time exceeds 2 × max(period, longest attempt) + idleSlack.
+// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since
+// the latest attempt arrived. If it exceeds 2 × max(period, longest attempt) + idleSlack, AttemptsPerMinute is 0.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured, total := 0, time.Duration(0)

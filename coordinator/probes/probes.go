@@ -23,7 +23,7 @@ const (
 	minGarbage = 1000
 )
 
-// Key identifies a probe under one binding of its pod.
+// Key identifies a probe by its ID and its pod's epoch.
 type Key struct {
 	spec.ProbeID
 	// Epoch is the binding's epoch. After a pod has moved, updates from its previous node have an old epoch and are ignored.
@@ -56,19 +56,19 @@ func (f *Filter) matches(e *entry) bool {
 	return f.Match(&r)
 }
 
-// ChangeType describes how a row changed, relative to a subscription's filter.
+// ChangeType tells a subscriber whether a probe's [Row] was added, modified or deleted.
 type ChangeType uint8
 
 const (
-	// Added means that the row is new or has started to match the filter.
+	// Added means that the probe is new or has started to match the filter.
 	Added ChangeType = iota
-	// Modified means that the row changed and still matches the filter.
+	// Modified means that the probe's state changed and still matches the filter.
 	Modified
-	// Deleted means that the row was removed or no longer matches the filter.
+	// Deleted means that the probe was removed or no longer matches the filter.
 	Deleted
 )
 
-// Change is a row that has changed.
+// Change describes a probe that was added, modified or deleted.
 type Change struct {
 	Type ChangeType
 	Row  Row
@@ -324,7 +324,7 @@ func (t *Table) forget(p *pod) {
 	}
 }
 
-// Forget removes a pod's probes. It does nothing if the table has the pod with a higher epoch.
+// Forget removes a pod's probes. It does nothing if the pod's recorded epoch is higher than the given epoch.
 func (t *Table) Forget(uid string, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -333,7 +333,7 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep removes each pod for which the callback returns false. It never removes a pod whose epoch is higher than the given epoch.
+// Keep removes each pod for which stays(uid) is false. Pods that were bound after the given epoch are always kept.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -419,7 +419,7 @@ func (t *Table) Count(r spec.Result) int {
 	return t.verdicts[r]
 }
 
-// List returns the matching rows, sorted by namespace, pod name, pod UID, container and kind.
+// List returns one Row for each probe that matches f, sorted by namespace, pod name, pod UID, container and probe kind.
 func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
 
 // Page returns up to n matching rows, in the same order as List. If n is negative, there is no limit. The callback noLater
@@ -504,25 +504,26 @@ func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	return out
 }
 
-// Subscription delivers changed rows to one watcher. It merges repeated changes of the same row, so the backlog cannot exceed the
-// number of rows. A slow watcher therefore never has to be disconnected.
+// Subscription delivers changes of probe states to one watcher. It queues at most one change per probe, by merging repeated
+// changes. A slow watcher therefore never has to be disconnected.
 type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
 	// delivered contains the rows that the watcher has received.
 	delivered map[*entry]bool
-	// changed contains the rows with undelivered changes.
+	// changed contains the probes with changes that the subscriber has not received yet.
 	changed map[*entry]bool
-	// order is the queue of changed rows.
+	// order is the queue of probes whose changes are waiting to be delivered.
 	order []*entry
-	// initial is the number of rows that Subscribe queued and that are still in the queue.
+	// initial is the number of probes whose initial state is still waiting in the queue.
 	initial int
 	// skipped is the number of queued rows that no longer need to be delivered.
 	skipped int
 }
 
-// Subscribe starts a subscription, which first delivers all matching rows in sorted order. The caller must close it.
+// Subscribe watches the probes that match the filter. The subscription first delivers the current state of each probe, in sorted
+// order. The caller must close the subscription.
 func (t *Table) Subscribe(f Filter) *Subscription {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -582,8 +583,8 @@ func (s *Subscription) Close() {
 	delete(s.t.subs, s)
 }
 
-// drop cancels the delivery of a row that was removed before the watcher ever received it. Otherwise removed rows would pile up
-// in the queue of a stalled watcher.
+// drop takes a removed probe out of the watcher's queue. It is called if the watcher has never received that probe. Without it,
+// removed probes would pile up in the queue of a stalled watcher.
 func (s *Subscription) drop(e *entry) {
 	if !s.changed[e] {
 		return
@@ -604,7 +605,7 @@ func (s *Subscription) drop(e *entry) {
 	s.order, s.skipped = kept, 0
 }
 
-// notify queues a changed or removed row for the subscriptions that it affects.
+// notify tells the affected subscriptions that a probe has changed or was removed.
 func (t *Table) notify(e *entry) {
 	for s := range t.subs {
 		if e.pod.gone && !s.delivered[e] {

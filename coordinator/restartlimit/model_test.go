@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// container simulates the actual state of a pod, including the restart permit that its agent has received.
+// container simulates the actual state of a pod, including whether its agent has received permission to restart it.
 type container struct {
 	Pod
 	failing   bool
@@ -92,7 +92,7 @@ func (f *fleet) connect(node string) {
 	}
 }
 
-// decide calls Decide and sends the changed permits to the agents.
+// decide runs the restart limiter. It then tells the agents of any change in which pods they may restart.
 func (f *fleet) decide() {
 	f.last = f.limiter.Decide(f.now)
 	f.sendPermits()
@@ -127,8 +127,8 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// Ago changes constantly, so every report would look new. For the comparison, store the fixed time of the restart in Ago.
-		// Set the real value just before sending.
+		// Send only reports that have changed. The field Ago, the time since the restart, always changes. So it holds the
+		// restart's timestamp during the comparison, and gets its real value afterwards.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
@@ -142,7 +142,7 @@ func (f *fleet) sendReports(node string) {
 	}
 }
 
-// act restarts a container if it is failing and has a permit.
+// act restarts a container if it is failing and the restart limiter allows it.
 func (f *fleet) act(c *container) {
 	if c.failing && c.allowed {
 		c.failing, c.restarted, c.at, c.live = false, true, f.now, false
@@ -214,7 +214,8 @@ func (f *fleet) randomStep(t *rapid.T) {
 	case 1, 2:
 		f.connect(node)
 	case 3:
-		f.cut(node) // simulate an agent restart: the agent remembers past pod restarts, but loses its permits
+		// Simulate an agent restart. The agent remembers past pod restarts, but forgets which pods it is allowed to restart.
+		f.cut(node)
 		for _, c := range f.pods {
 			if c.Node == node {
 				c.allowed, c.version = false, 0

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long the Limiter waits for an agent to confirm that it has given up a pod's restart permit. After that
-// time, the Limiter tries to take a permit from another pod.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that it will not restart a pod. After that time, the
+// Limiter tries to revoke another pod's permission to restart.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -23,8 +23,8 @@ type Key struct {
 type Pod struct {
 	Key
 	Node string
-	// Fresh is true if the pod was bound after this coordinator started. Such a pod cannot have a restart permit from an earlier
-	// coordinator.
+	// Fresh is true if the pod was bound after this coordinator started. In that case, no earlier coordinator can have allowed
+	// the pod to restart.
 	Fresh bool
 }
 
@@ -42,8 +42,8 @@ type Decision struct {
 	Failing int
 	// Deferred counts the pods that fail their liveness probe but may not restart yet.
 	Deferred int
-	// Unknown is the number of pods whose agents have not reported yet. It is always 0 once the Limiter is older than the
-	// ReleaseAfter setting.
+	// Unknown is the number of pods whose agents have not reported yet. A new Limiter waits at most ReleaseAfter for these
+	// reports. After that, Unknown is always 0.
 	Unknown int
 	// Recheck is when Decide must be called again even without new input, on the monotonic clock. It is 0 if no such call is needed.
 	Recheck time.Duration
@@ -53,12 +53,12 @@ type Decision struct {
 type pod struct {
 	Pod
 	known bool
-	// allowed is true if the pod has a restart permit.
+	// allowed is true if the limiter permits the pod to restart.
 	allowed bool
-	// maybeAllowed is true if the agent may still have a restart permit. It stays true until the agent confirms that the permit
-	// is revoked.
+	// maybeAllowed is true if the agent may still believe that it can restart the pod. After the limiter revokes the permit, this
+	// field stays true until the agent confirms the change.
 	maybeAllowed bool
-	// version increases each time the pod's permit is granted or revoked.
+	// version increases each time the pod's permission to restart is granted or revoked.
 	version       uint64
 	revokedAt     time.Duration
 	deferred      bool
@@ -89,8 +89,8 @@ type Limiter struct {
 	releasedAt time.Duration
 }
 
-// New returns a Limiter without pods. The Limiter numbers its restart permits, counting up from version. That value must be
-// higher than any number that an earlier Limiter has used.
+// New returns a Limiter without pods. Each decision to allow or forbid a restart gets a new version number, counting up from the
+// given version. Pass a version that is higher than any that an earlier Limiter has used.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
@@ -116,7 +116,7 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 	switch {
 	case w.Allowed:
-		p.maybeAllowed = true // the permit may come from an earlier coordinator
+		p.maybeAllowed = true // an earlier coordinator may have allowed the pod to restart
 	case w.Version == p.version && !p.allowed:
 		p.maybeAllowed = false
 	}
@@ -125,7 +125,7 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 		p.deferredSince = now
 	}
 	p.deferred = w.Deferred
-	if w.Restarted { // a stale report must not erase a known restart
+	if w.Restarted { // never reset p.restarted, because the agent's report may be out of date
 		p.live = w.Live
 		if at := now - max(0, w.Ago); !p.restarted || at > p.restartedAt {
 			p.restarted, p.restartedAt = true, at
@@ -152,8 +152,7 @@ func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	return s
 }
 
-// size returns the pod count on which the limit is based. This is the number of pods, raised to at least settings.Min and then
-// capped at the desired number of replicas.
+// size returns the number of pods from which the restart limit is computed.
 func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
@@ -182,7 +181,7 @@ func (g *Limiter) count(which func(*pod) bool) (n int) {
 	return n
 }
 
-// ordered returns the pods that the first callback selects, sorted by the second callback. Pods that compare equal are sorted by key.
+// ordered filters and sorts the pods with the given functions. Ties are broken by UID, then by epoch.
 func (g *Limiter) ordered(which func(*pod) bool, order func(a, b *pod) int) (out []*pod) {
 	for _, p := range g.pods {
 		if which(p) {
@@ -208,11 +207,13 @@ func (g *Limiter) set(now time.Duration, p *pod, allowed bool) {
 	}
 }
 
-func byName(*pod, *pod) int { return 0 } // treats all pods as equal, so Limiter.ordered sorts them by key
+// byName treats all pods as equal. This sorts them by key, because Limiter.ordered uses the key to break ties.
+func byName(*pod, *pod) int { return 0 }
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
-// Decide grants and revokes restart permits, and returns the resulting state. Calling it again with the same time changes nothing.
+// Decide chooses which pods may restart after a liveness failure, and returns the limiter's state. Calling it again with the same
+// time changes nothing.
 func (g *Limiter) Decide(now time.Duration) Decision {
 	d := Decision{Pods: g.size(), Recheck: 0}
 	d.Max = d.Pods * g.settings.Share / 100
@@ -248,8 +249,8 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit runs while too many pods are failing. It lets at most one deferred pod restart (g.release), and revokes the restart
-// permits of all other pods. The package comment explains when the next pod may restart.
+// limit is called while too many pods are failing. It allows at most one deferred pod, g.release, to restart. It forbids liveness
+// restarts of all other pods. The package comment explains when the next pod may restart.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -260,8 +261,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	overdue := g.since + g.settings.ReleaseAfter
 	forced := g.resumed || now >= overdue
 	d.recheck(now, overdue)
-	// After the number of failing pods is back within the limit, wait for settings.Window. The remaining pods may recover without
-	// a restart.
+	// When the number of failing pods drops to the limit or below, keep deferring restarts for settings.Window. The pods that
+	// still fail may also recover without a restart.
 	if below := d.Failing <= d.Max; below != g.belowLimit {
 		g.belowLimit, g.belowLimitSince = below, now
 	}
@@ -277,15 +278,17 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	}
 	next := waiting[0]
 	if !forced && g.count(func(p *pod) bool { return p != next && g.counted(now, p) }) >= d.Max {
-		return // wait until an agent confirms that it has given up another pod's permit
+		return // at the limit; wait until an agent confirms that it will not restart one of the other pods
 	}
 	g.set(now, next, true)
 	g.release, g.releasedAt = &next.Key, now
 	d.recheck(now, now+g.settings.Window)
 }
 
-// releaseDone reports whether the next deferred pod may restart. That is the case if the previous one, g.release, was removed or
-// has recovered, or if settings.Window has passed. It also revokes the previous pod's permit once that pod has restarted.
+// releaseDone reports whether the next deferred restart may begin. It checks g.release, the pod that was last allowed to restart.
+// The wait ends when that pod recovers or is removed, or after settings.Window.
+//
+// Once that pod has restarted, releaseDone also revokes its permission to restart.
 func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	p := g.pods[*g.release]
 	if p == nil || now >= g.releasedAt+g.settings.Window {
@@ -299,11 +302,12 @@ func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	return p.live
 }
 
-// allow grants restart permits up to the limit. Deferred pods get them first. The remaining permits go to healthy pods in
-// advance, spread over the nodes. If there are not enough permits for the deferred pods, it revokes unused permits.
+// allow gives pods permission to restart, up to the limit d.Max. Pods with a deferred restart get a permit first. Healthy pods
+// get the remaining permits in advance, spread over the nodes. If a deferred restart cannot get a permit, allow revokes unused
+// permits.
 func (g *Limiter) allow(now time.Duration, d *Decision) {
 	counted := g.count(func(p *pod) bool { return g.counted(now, p) })
-	if counted <= d.Max { // adopt the permits granted by an earlier coordinator
+	if counted <= d.Max { // let pods keep the restart permits that an earlier coordinator granted
 		for _, p := range g.ordered(func(p *pod) bool { return p.maybeAllowed && p.version == 0 }, byName) {
 			g.set(now, p, true)
 		}
@@ -313,7 +317,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 		switch {
 		case g.counted(now, p) && counted <= d.Max:
 			g.set(now, p, true)
-		case g.counted(now, p): // the pod already counts against the limit, but gets no permit while the limit is exceeded
+		case g.counted(now, p): // the limit is exceeded, so even a pod that is already counted must wait
 		case counted < d.Max:
 			counted++
 			g.set(now, p, true)
@@ -346,7 +350,8 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		turn := make(map[*pod]int, len(free)) // each pod's position in the queue for permits on its node
+		// Spread the permissions to restart evenly across nodes: pods on nodes with fewer permissions come first.
+		turn := make(map[*pod]int, len(free))
 		for _, p := range free {
 			turn[p] = onNode[p.Node]
 			onNode[p.Node]++
@@ -357,7 +362,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 			counted++
 		}
 	}
-	// A recently restarted pod already counts against the limit. Giving it a permit therefore does not increase the count.
+	// Allow recently restarted pods to restart again. They already count against the limit, so the count does not increase.
 	if wanting == 0 && counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return g.restarting(now, p) }, byName) {
 			g.set(now, p, true)

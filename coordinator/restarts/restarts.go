@@ -1,6 +1,6 @@
 // Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts if too many pods fail
-// together. The rule itself is in package restartlimit. This package passes pods and agent reports to the limiters, provides the
-// resulting permits to package dispatch, and records events.
+// together. The rule itself is in package restartlimit. This package passes pods and agent reports to the limiters, and records
+// events. The limiters issue permits, which say whether a pod may restart. Package dispatch sends the permits to the agents.
 //
 // All state is in memory. In each new session, an agent reports its permits and past restarts again. A restarted coordinator
 // rebuilds its state from those reports.
@@ -28,7 +28,7 @@ const (
 	ReasonReleased = "RestartsReleased"
 )
 
-// minPause is the minimum time between two decisions of the limiters. Each decision visits all pods of a Deployment, so it is
+// minPause is the minimum time between two runs of the restart limiters. A limiter visits all pods of its Deployment, so it is
 // cheaper to handle several changes together.
 const minPause = 20 * time.Millisecond
 
@@ -41,7 +41,7 @@ type Events interface {
 type Config struct {
 	Cache  *store.Cache
 	Events Events
-	// Wake is called with the nodes on which a pod's restart permit has changed.
+	// Wake is called when the permission to restart a pod has changed. It receives the nodes of the affected pods.
 	Wake func(nodes []string)
 	// Changed is called when the result of DeferralReason changes for any Deployment. It may be nil.
 	Changed func()
@@ -63,7 +63,7 @@ type owner struct {
 	off      bool
 	settings spec.RestartLimit
 	last     restartlimit.Decision
-	// permits contains the restart permit of each binding, as of the last time that the limiter ran.
+	// permits contains the limiter's latest decision for each pod, which says whether the pod may restart.
 	permits map[restartlimit.Key]spec.RestartPermit
 }
 
@@ -78,10 +78,10 @@ type Table struct {
 	byUID  map[string]spec.ObjectName
 	// dirty contains the UIDs of the Deployments whose limiters must run again.
 	dirty map[string]bool
-	// startRevision is the store revision at which the table was first filled. A pod that was bound after this revision cannot
-	// have a restart permit from an earlier coordinator.
+	// startRevision is the store revision at which this coordinator first loaded the pods. If a pod was bound later, no earlier
+	// coordinator can have allowed it to restart.
 	startRevision int64
-	// decided is true once the table has processed all Deployments that existed when it started.
+	// decided is true once the restart limiters have run for all Deployments that existed at startRevision.
 	decided bool
 }
 
@@ -153,7 +153,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	}
 }
 
-// syncPodLocked adds, updates or removes a pod according to v.
+// syncPodLocked reads the named pod from v, and then adds, updates or removes the pod in t.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	p, ok := fleet.LookupPod(v, name)
 	ok = ok && p.Owner != nil && p.Owner.Kind == "Deployment" && p.Binding != nil && !p.Deleting() && !p.Stopped()
@@ -192,7 +192,8 @@ func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deploymen
 	return d
 }
 
-// decideLocked runs the limiters of the Deployments with the given UIDs. It reports changes through Config.Wake and Config.Changed.
+// decideLocked runs the restart limiters of the Deployments with the given UIDs. If their decisions change, it calls Config.Wake
+// and Config.Changed as needed.
 func (t *Table) decideLocked(v *store.View, owners []string) {
 	now := t.cfg.Now()
 	nodes, changed := map[string]bool{}, false
@@ -220,8 +221,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// The new limiter must give its permits higher version numbers than any earlier limiter did. To ensure this, it
-				// starts counting at the current time in nanoseconds.
+				// Each permission to restart a pod has a version number. A new limiter must use higher numbers than any earlier
+				// limiter, so it starts counting at the current time in nanoseconds.
 				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
@@ -246,8 +247,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 	}
 }
 
-// updatePermitsLocked recomputes the restart permits of a Deployment's pods. If a permit has changed, it adds the pod's node to
-// the given set.
+// updatePermitsLocked recomputes which pods of a Deployment may restart. If a pod's RestartPermit has changed, the pod's node is
+// added to the given set.
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 	permits := make(map[restartlimit.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
@@ -315,7 +316,7 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
-	// The agent may report on pods that the table has not seen yet. In that case, update the table first, so that no report is lost.
+	// A report may be about a new pod that is not in t.byUID yet. Load the current pods first, so that the report is not dropped.
 	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
 	if t.startRevision == 0 || slices.ContainsFunc(reports, unseen) {
 		t.fillLocked(v)
@@ -338,8 +339,8 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	wake.Notify(t.wake)
 }
 
-// Permit returns the restart permit for a pod's binding, or false if no limiter applies. It reads the Deployment's restart limit
-// from v, so the limit also covers pods that the table has not seen yet.
+// Permit returns the restart limiter's decision for a bound pod, or false if the pod's restarts are not limited. It reads the
+// Deployment's restart limit from v, so it also works for pods that the [Table] does not contain yet.
 func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
 		return spec.RestartPermit{}, false

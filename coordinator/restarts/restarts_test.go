@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart pods only with a permit.
+// world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart a pod only if the Table allows it.
 type world struct {
 	t     *testing.T
 	store *memory.Store
@@ -112,7 +112,7 @@ func (w *world) names() []string {
 	return names
 }
 
-// settle exchanges restart permits and agent reports often enough to reach a stable state.
+// settle lets the simulated agents exchange messages with the restart limiter. It runs enough rounds to reach a stable state.
 func (w *world) settle() {
 	w.t.Helper()
 	for range 20 {
@@ -292,7 +292,8 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 		if why, known := w.table.DeferralReason("d"); why != "" || !known {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
-		// Changed is called three times: when the table has started, when it begins to defer restarts, and when it stops deferring them.
+		// The Changed callback runs three times: after startup, when the restart limiter begins to defer restarts, and when it
+		// stops deferring them.
 		if s := w.decision(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}
@@ -394,7 +395,7 @@ func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				w.deployment(3, "")
-				w.stop() // the table no longer updates in the background
+				w.stop() // stop the background updates of w.table, so that the test controls each step
 				w.bind("a")
 				v := w.cache.View()
 				if indexed {

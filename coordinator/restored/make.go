@@ -65,7 +65,8 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	case len(entries) > 0:
 		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty)
 	}
-	longest := fence.ShutdownTTL // a graceful shutdown after the snapshot may have extended the leases
+	// The old coordinator may have shut down gracefully after the snapshot was taken. That extends the leases to ShutdownTTL.
+	longest := fence.ShutdownTTL
 	sum, err := snapshot.Read(file, func(r snapshot.Record) error {
 		if r.Family() == string(store.NodeLeases) {
 			l, err := leaseOf(&r)
@@ -188,7 +189,8 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 			return false, err
 		}
 	case store.NodeLeases:
-		// The lease may have been reopened after the snapshot, so assume that it is open with the longest TTL.
+		// The node may have opened its lease again after the snapshot was taken. To be safe, restore the lease as open, with the
+		// longest possible TTL.
 		l := *value.(*spec.NodeLease)
 		l.State, l.TTL, l.Remaining, l.Quarantined = spec.LeaseOpen, state.Longest, 0, false
 		if r.Value, err = codec.Encode(&l); err != nil {

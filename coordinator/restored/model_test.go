@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// instance is a node's local state for the pod under one epoch.
+// instance is one run of the simulated pod on a node. Each instance has its own epoch.
 type instance struct {
 	deadline int
 	stopped  bool
@@ -141,7 +141,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			moved++
 		}
 	}
-	for range 100 { // repeat until the random scenarios include a confirmed binding and a move
+	for range 100 { // repeat until the random scenarios cover both a binding that is kept and one that is rewritten after a move
 		if rapid.Check(t, scenario); confirmedCount > 0 && moved > 0 {
 			break
 		}

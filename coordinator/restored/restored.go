@@ -29,7 +29,7 @@ var Key = store.Key{Family: store.Config, Name: "restored"}
 
 // State describes the last restore. It is stored as JSON.
 type State struct {
-	// Generation is the cluster's generation after the restore. It equals the first revision of the restored store.
+	// Generation is a number that increases with each restore of the cluster. It equals the first revision of the restored store.
 	Generation int64 `json:"generation"`
 	// Snapshot is the store revision at which the snapshot was taken.
 	Snapshot int64 `json:"snapshot"`
@@ -37,11 +37,11 @@ type State struct {
 	Time time.Time `json:"time"`
 	// Longest is the longest lease TTL that a coordinator may have granted before the restore.
 	Longest time.Duration `json:"longest_ns"`
-	// Pending is true during the recovery period. That period ends after the restored bindings that no agent has confirmed get
-	// new epochs.
+	// Pending is true during the recovery period, in which agents confirm that they still have the restored pods. Unconfirmed
+	// bindings get new epochs before the period ends.
 	Pending bool `json:"pending"`
-	// Replaced is true once all pods with the failover class "fast" are ready on their assigned nodes. Agents may then stop the
-	// pods that the restored store does not assign to them (see Recovery.SpareOthers).
+	// Replaced is true once all pods with the failover class "fast" are ready after the restore. Agents may then stop the pods
+	// that are no longer assigned to them (see Recovery.SpareOthers).
 	Replaced bool `json:"replaced,omitempty"`
 }
 
@@ -62,7 +62,7 @@ func Load(v *store.View) (s State, revision int64, ok bool, err error) {
 	return s, revision, true, nil
 }
 
-// Generation returns the cluster's generation, which is 1 if the store was never restored.
+// Generation returns a number that starts at 1 and increases each time the cluster is restored from a snapshot.
 func Generation(v *store.View) (int64, error) {
 	s, _, ok, err := Load(v)
 	if err != nil || !ok {
@@ -81,7 +81,7 @@ type binding struct {
 type Recovery struct {
 	now   func() time.Duration
 	until time.Duration
-	// over is set once the recovery period has ended. This avoids decoding the State again for every pod.
+	// over is set once the recovery period has ended. It caches that fact, so that the stored State is not decoded for every pod.
 	over atomic.Bool
 
 	mu sync.Mutex
@@ -93,12 +93,13 @@ type Recovery struct {
 	reported map[string]bool
 	// names maps pod UIDs to pod names.
 	names map[string]spec.ObjectName
-	// seen is the view of the store from which Recovery.names was last updated.
+	// seen is the state of the store at the last update of the names map.
 	seen *store.View
 }
 
-// New starts the recovery period. Call it before acknowledging any lease renewal. The given clock must be monotonic. The Recovery
-// has no effect if the store was never restored, or if the period ended before this coordinator started.
+// New starts the recovery period that follows a restore from a snapshot. Call it before acknowledging any lease renewal. The
+// given clock must be monotonic. The returned Recovery has no effect if the store was never restored, or if the period ended
+// before this coordinator started.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
 	s, _, _, err := Load(v)
 	if err != nil {
@@ -111,8 +112,8 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery,
 	}, nil
 }
 
-// Pending reports whether the recovery period is still in progress according to v. It also returns the minimum time until the
-// period ends.
+// Pending reports whether the cluster is still recovering after a restore from a snapshot. It also returns the minimum time until
+// the recovery ends.
 func (w *Recovery) Pending(v *store.View) (left time.Duration, pending bool) {
 	if _, pending = w.pending(v); !pending {
 		return 0, false
@@ -131,8 +132,8 @@ func (w *Recovery) pending(v *store.View) (State, bool) {
 	return s, ok && err == nil && s.Pending
 }
 
-// ReportLocalPods records the pods that a node's agent has. A running or finished pod confirms the restored binding with the same
-// node and epoch.
+// ReportLocalPods records which pods are present on a node. A binding from the restored snapshot counts as confirmed if its node
+// reports the pod as running or finished, with the same epoch.
 func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -148,8 +149,8 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 		switch {
 		case !ok || p.UID != h.UID || p.Binding == nil:
 		case h.Epoch > p.Epoch:
-			// The pod moved after the snapshot was taken. Its restored binding needs a new epoch, even if the old node also still
-			// runs the pod.
+			// The pod moved after the snapshot was taken, so the binding from the snapshot is outdated. The pod needs a new
+			// epoch, even if it also still runs on its old node.
 			w.superseded[h.UID] = true
 		case h.Epoch == p.Epoch && p.Node() == node && (h.Live || h.Final):
 			w.confirmed[binding{h.UID, h.Epoch}] = true
@@ -157,8 +158,8 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 	}
 }
 
-// MayAssign reports whether a binding may be sent to its node. During the recovery period, this is allowed only if the node has
-// confirmed the binding, or if the binding was written after the restore.
+// MayAssign reports whether the pod may be sent to its node. While the cluster recovers from a snapshot restore, the node must
+// first confirm that it still has the pod. Pods that were bound after the restore need no confirmation.
 func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	if s, pending := w.pending(v); !pending || p.Epoch > s.Generation {
 		return true
@@ -168,15 +169,16 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
-// SpareOthers reports whether an agent should leave a pod running even if the pod is not assigned to its node. This is the case
-// after a restore, until the replacements for such pods are ready. Agents stop unassigned fenced pods regardless.
+// SpareOthers reports whether agents should keep running the pods that are not assigned to them. This is the case after a
+// snapshot is restored, until the replacements for those pods are ready. Agents always stop fenced pods that are not assigned to
+// them.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
 }
 
-// MarkReplaced returns a transaction that sets State.Replaced, which lets agents stop the pods that are not assigned to them. It
-// returns false and no transaction if the field is already set, or if a pod of the failover class "fast" is not ready yet.
+// MarkReplaced returns a transaction that sets State.Replaced. Agents may then stop the pods that are not assigned to them. The
+// second result is false if Replaced is already set, or if a pod with the failover class "fast" is not ready yet.
 func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
@@ -196,7 +198,7 @@ func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bo
 // notReported is the reason in the Ready condition of a pod that has not been reported since the restore.
 const notReported = "NotReportedSinceRestore"
 
-// Unreported reports whether a bound pod still has the status from the snapshot.
+// Unreported reports whether a bound pod has had no status update from its agent since a snapshot was restored.
 func Unreported(p *fleet.Pod) bool {
 	h := p.Current()
 	if h == nil {
@@ -229,13 +231,13 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	return &next
 }
 
-// Rewrites returns transactions that give new epochs to restored bindings. A binding needs a new epoch if its agent has not
-// confirmed that it still has the pod, or if some agent has the pod with a later epoch.
+// Rewrites returns transactions that give new epochs to the bindings restored from a snapshot. A binding needs a new epoch if its
+// agent has not confirmed having the pod, or if any agent has the pod with a later epoch.
 //
-// Leases granted before the restore may remain valid for a while. During that time, Rewrites handles only the failover class
-// "fast", because those pods may briefly run twice. It also skips the nodes that have not reported their pods yet.
+// Leases granted before the restore may remain valid for a while. Until they expire, Rewrites handles only pods of the failover
+// class "fast", because those may briefly run twice. During that time, it also skips nodes that have not reported their pods yet.
 //
-// A finished pod always waits for its node's report. A pod with restartPolicy Never keeps its epoch.
+// A finished pod keeps its epoch at least until its node has reported. A pod with restartPolicy Never always keeps its epoch.
 func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)
@@ -246,11 +248,12 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	defer w.mu.Unlock()
 	var txns []store.Txn
 	for _, p := range pods {
-		// Skip a binding that was written after the restore. Also skip a confirmed binding, unless some node has reported a later epoch.
+		// Skip bindings that were written after the restore. Also skip a binding if its node still has the pod and no node has
+		// reported a later epoch.
 		if p.Binding == nil || p.Epoch > s.Generation || w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID] {
 			continue
 		}
-		if p.RunsOnce() { // with a new epoch, the pod would run a second time
+		if p.RunsOnce() { // a new binding would make the pod run a second time
 			continue
 		}
 		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.reported[p.Node()]) {
@@ -267,7 +270,8 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	return txns
 }
 
-// End returns the transaction that ends the recovery period. Commit it after all transactions from Rewrites.
+// End returns the transaction that marks the recovery from a snapshot as finished. Before you commit it, commit all transactions
+// that [Recovery.Rewrites] returns.
 func (w *Recovery) End(v *store.View) (store.Txn, error) {
 	s, revision, _, err := Load(v)
 	if err != nil {

@@ -95,7 +95,7 @@ func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 	for name, c := range map[string]struct {
 		node  string
 		holds spec.LocalPod
-		later int64 // added to the epoch
+		later int64 // the epoch that the agent reports, minus the binding's epoch
 		may   bool
 	}{
 		"live":                 {"n1", spec.LocalPod{Live: true}, 0, true},
@@ -219,8 +219,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		// Change the failover class to fenced. A fenced instance may have started on another node after the snapshot, so the
-		// binding must not be rewritten yet.
+		// Change the failover class to fenced. The pod may have moved after the snapshot was taken, and may still run on another
+		// node. It therefore must not get a new binding yet.
 		fenced := pod.Clone()
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
@@ -391,7 +391,7 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	if err := w.Err(); !errors.Is(err, store.ErrCompacted) {
 		t.Errorf("watch from before the restore: got %v, want %v", err, store.ErrCompacted)
 	}
-	// A write that is conditional on an epoch from the snapshot still succeeds. It creates a higher epoch.
+	// Restored bindings keep their epochs, so a compare-and-swap with such an epoch succeeds. The new binding gets a higher epoch.
 	key := store.BindingKey(name(7))
 	rev, err := db.Commit(t.Context(), store.Txn{
 		If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{

@@ -32,7 +32,7 @@ func Choose(clusterID string, loopback bool, v *store.View) netip.Prefix {
 	return netip.MustParsePrefix(Default)
 }
 
-// Check validates a network of cluster IPs against the pods' network.
+// Check returns an error if cidr is not a valid service CIDR, or if it overlaps the pod CIDR.
 func Check(cidr, pods netip.Prefix) error {
 	usable := cidr.Addr().IsGlobalUnicast() || netip.MustParsePrefix("127.128.0.0/9").Contains(cidr.Addr())
 	switch {
@@ -81,8 +81,8 @@ type Allocator struct {
 
 	mu   sync.Mutex
 	view *store.View
-	// owners lists the Services that use each cluster IP or node port. A Service appears once for each use in its stored spec,
-	// and again for each Reserve call that has not been released.
+	// owners lists the Services that use each cluster IP or node port. A Service can appear several times: once for each use in
+	// its stored spec, and once for each pending reservation (see Reserve).
 	owners map[claim][]spec.ObjectName
 }
 
@@ -189,9 +189,11 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 	return nil
 }
 
-// search tries the numbers from 0 to size-1 until the callback accepts one. It returns false if the callback rejects them all.
-// The first number depends only on a hash of the Service's name, so a dry run gets the same result as the real request. The
-// lowest numbers are tried last, because manifests often request them explicitly.
+// search looks for a free cluster IP or node port in a range of the given size. It passes offsets in that range to the callback
+// until one is accepted. It returns false if none is accepted.
+//
+// The search starts at a hash of the Service's name, so a dry run gets the same result as the real request. The lowest offsets
+// are tried last, because manifests often request those IPs and ports.
 func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	low, start := min(size/16, 256), crc32.ChecksumIEEE([]byte(s.Key().String()))%size
 	for i := range size {

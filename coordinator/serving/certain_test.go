@@ -43,7 +43,8 @@ func (d *slowStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return d.Store.Commit(ctx, t)
 }
 
-// A claim's validity must be measured from the time at which the request was sent. Otherwise a slow response would extend the claim.
+// The coordinator asks the store to confirm that it is the only active coordinator. Each confirmation is valid for a limited
+// time. This time must start when the request is sent. Otherwise a slow response would extend it.
 func TestProofIsValidFromSendTime(t *testing.T) {
 	certain := func(delay, serves time.Duration) (after time.Duration) {
 		bubble(t, func(ctx context.Context, s store.Store, began time.Time) {

@@ -1,18 +1,18 @@
-// Package serving is a lock that allows only one active coordinator on an external etcd. The fence depends on this, because it
-// assumes that no other coordinator acknowledges lease renewals. Wait acquires the lock and returns it as a Claim. Claim.Run
-// keeps it valid. Package election then starts the leader loop inside the active coordinator.
+// Package serving is a lock that allows only one active coordinator on an external etcd. The fence is safe only if a single
+// coordinator acknowledges the nodes' lease renewals. [Wait] acquires the lock and returns it as a [Claim]. [Claim.Run] keeps
+// renewing the lock. Package election then starts the leader loop inside the active coordinator.
 //
-// A claim consists of two keys that are written in one transaction. The first names the active coordinator and is permanent. The
+// The lock consists of two keys that are written in one transaction. The first names the active coordinator and is permanent. The
 // second is attached to an etcd lease and disappears when that coordinator dies. The coordinator regularly proves that it still
-// has the claim. A proof is a transaction that changes nothing, and succeeds only if both keys are unchanged.
+// has the lock. A proof is a transaction that changes nothing, and succeeds only if both keys are unchanged.
 //
 // Two rules ensure that two coordinators are never active together:
 //
 //   - A coordinator is active for at most proofTTL after it sent its last successful proof.
-//   - Another coordinator must prove that the second key is gone, and then wait for TTL before it takes over.
+//   - Another coordinator must prove that the second key is gone, and then wait for [TTL] before it takes over.
 //
-// A proof must be a transaction, because that needs a quorum. A former etcd leader may still answer lease renewals from memory,
-// and in some etcd versions also linearizable reads.
+// A proof must be a transaction, because a transaction needs a quorum. Other requests are not safe. A former etcd leader may
+// still renew etcd leases without a quorum. In some etcd versions, it may even answer linearizable reads.
 package serving
 
 import (
@@ -34,8 +34,8 @@ import (
 const (
 	// TTL is the duration of the etcd lease. After the lease has expired, the next coordinator waits one more TTL before it takes over.
 	TTL = 15 * time.Second
-	// proofTTL is how long a coordinator may stay active after the store has confirmed its Claim. It is measured from the time at
-	// which the request was sent. It is shorter than TTL to allow for clock drift.
+	// proofTTL is how long a coordinator may stay active after it sends a successful request to acquire or renew its Claim. It is
+	// shorter than the etcd lease (TTL) to allow for clock drift.
 	proofTTL = 12 * time.Second
 	// interval is the time between attempts to acquire or renew a Claim.
 	interval = 2 * time.Second
@@ -47,13 +47,14 @@ var ErrLost = errors.New("this coordinator is no longer the active one")
 var (
 	recordKey = store.Key{Family: store.Config, Name: "serving"}
 	aliveKey  = store.Key{Family: store.Config, Name: "serving-alive"}
-	// absentKey never exists. Deleting it changes nothing, but forces a transaction to reach a quorum.
+	// absentKey is never stored, so deleting it changes nothing. The deletion still counts as a write, so its transaction needs
+	// an etcd quorum.
 	absentKey = store.Key{Family: store.Config, Name: "serving-none"}
 )
 
 // record describes the coordinator that is active, or that was active last. It is stored as JSON.
 type record struct {
-	// Owner is unique for each start of a coordinator.
+	// Owner identifies the coordinator. It changes each time the coordinator starts.
 	Owner string
 	// Home identifies the coordinator's data directory. A new coordinator with the same Home may take over immediately. Only one
 	// process can lock the directory, so the earlier coordinator must have exited.
@@ -68,7 +69,8 @@ type record struct {
 type Config struct {
 	// Owner is unique for each start of a coordinator.
 	Owner string
-	// Home identifies the data directory. A copy of the directory must have a different Home.
+	// Home identifies the data directory. A coordinator takes over immediately from an earlier one with the same Home. A copy of
+	// the directory must therefore have a different Home.
 	Home string
 	// Name is the coordinator's name, for logs.
 	Name string
@@ -115,13 +117,14 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision of the previous coordinator's Claim, once its etcd lease is known to have expired.
+	// ended is the revision at which the previous coordinator became active. It is set after that coordinator's etcd lease has
+	// certainly expired.
 	ended int64
-	// freeAt is when the previous coordinator has certainly stopped serving, on the clock cfg.Now.
+	// freeAt is the time by which the previous coordinator has certainly stopped serving. Compare it with cfg.Now().
 	freeAt time.Duration
 }
 
-// pause returns the time until the next attempt.
+// pause returns how long to wait before trying again to become the active coordinator.
 func (w *candidate) pause() time.Duration {
 	if left := w.freeAt - w.cfg.Now(); left > 0 {
 		return min(left, interval)
@@ -179,8 +182,8 @@ func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 	return c, was, nil
 }
 
-// ignoreConflict returns nil instead of ErrConflict. A conflict means that another coordinator was faster, and the next attempt
-// will read that coordinator's record.
+// ignoreConflict returns nil instead of ErrConflict. A conflict only means that another coordinator became active first. The
+// caller will see this when it retries.
 func ignoreConflict(err error) error {
 	if errors.Is(err, store.ErrConflict) {
 		return nil
@@ -188,8 +191,8 @@ func ignoreConflict(err error) error {
 	return err
 }
 
-// prove succeeds only if a majority of the store's members agrees that recordKey and aliveKey have the given revisions. It does
-// not change the store.
+// prove checks that the two keys that identify the active coordinator have the given revisions. A majority of the etcd members
+// must confirm this. prove does not change the store.
 func prove(ctx context.Context, s store.Store, recordRevision, aliveRevision int64) error {
 	_, err := s.Commit(ctx, store.Txn{
 		If:   []store.Cond{{Key: recordKey, Revision: recordRevision}, {Key: aliveKey, Revision: aliveRevision}},
@@ -225,10 +228,11 @@ func (c *Claim) Valid() bool { return c.left() > 0 }
 // Revision returns the revision at which this coordinator became active. All writes of earlier coordinators have lower revisions.
 func (c *Claim) Revision() int64 { return c.revision }
 
-// Run renews the claim until ctx is canceled. It returns ErrLost if the store does not confirm the claim in time, or reports that
-// the claim is gone.
+// Run renews this coordinator's right to be the active one, until ctx is canceled. It returns ErrLost if no renewal succeeds in
+// time, or if the store reports that the right is lost.
 func (c *Claim) Run(ctx context.Context) error {
-	failure := errors.New("no proof in time") // used if the claim expires before any renewal, as after a system suspend
+	// This error is reported if c expires before any renewal has failed, for example after a system suspend.
+	failure := errors.New("no proof in time")
 	pause := interval
 	for wake.Sleep(ctx, min(pause, c.left())) {
 		if !c.Valid() {
@@ -248,14 +252,15 @@ func (c *Claim) Run(ctx context.Context) error {
 	return nil
 }
 
-// renew renews the etcd lease and asks the store to confirm the claim. It sends both requests concurrently. If one request hangs
-// on an unresponsive etcd member, the other request is not delayed.
+// renew renews the etcd lease, and checks in the store that this coordinator is still the active one. The two requests run
+// concurrently, so a request that hangs does not delay the other.
 func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, min(interval, c.left()))
 	defer cancel()
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // if the etcd lease expires, the next call of prove fails
+	// Ignore the error. If the etcd lease expires, the next call to prove() reports an error.
+	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) })
 	err := prove(ctx, c.store, c.revision, c.revision)
 	if err == nil {
 		c.until.Store(int64(sent + proofTTL))

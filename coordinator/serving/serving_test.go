@@ -23,12 +23,12 @@ type fault int32
 
 const (
 	none fault = iota
-	// hangs means that the member never responds.
+	// hangs means that the etcd member never responds.
 	hangs
 	// oldLeader simulates an etcd leader that has been replaced. It acknowledges lease renewals, but does not apply them. It
 	// ignores all other requests.
 	oldLeader
-	// late means that the member applies writes, but its responses are lost.
+	// late means that the etcd member applies writes, but its responses are lost.
 	late
 )
 
@@ -36,7 +36,7 @@ const (
 type member struct {
 	store.Store
 	fault atomic.Int32
-	// delay is the time from a write to its answer.
+	// delay is how long Commit waits after a write before it returns.
 	delay time.Duration
 }
 
@@ -298,7 +298,7 @@ func TestReplacedRunStops(t *testing.T) {
 		}
 		lost := make(chan error, 1)
 		go func() { lost <- first.Run(ctx) }()
-		// Simulate a second coordinator on a copy of the data directory, with the same Config.Home.
+		// Start a second coordinator that claims to have the same data directory ("home-a"), although the first is still running.
 		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)

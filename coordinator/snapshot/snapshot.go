@@ -69,9 +69,9 @@ type Record struct {
 	Value []byte
 	// Revision is the revision of the last write.
 	Revision int64
-	// Created is the revision of the first write.
+	// Created is the revision at which the key was created.
 	Created int64
-	// Version is the number of writes.
+	// Version is the number of writes to the key since it was created.
 	Version int64
 }
 

@@ -39,9 +39,9 @@ var hashSeed = maphash.MakeSeed()
 // unchanged data. One change costs about 6 µs and 4 KiB, whether the store has 10,000 records or 150,000.
 type View struct {
 	revision int64
-	// generation is the view's sequence number, used for copy-on-write. Each part of the hash tables records the generation that
-	// created it. While a view is being built, it may modify the parts of its own generation. It must copy older parts, because
-	// other views share them.
+	// generation is the view's sequence number, used for copy-on-write. Each part of the hash tables stores the generation of the
+	// view that created it. While a view is being built, it may modify only the parts that it created. It must copy older parts
+	// first, because other views share them.
 	generation uint64
 	families   map[Family]*family
 }
@@ -67,11 +67,12 @@ func (s *slot) is(hash uint64, k *Key) bool { return s.hash == hash && s.record.
 
 var emptyView = &View{families: map[Family]*family{}}
 
-// hash returns the hash of a key's namespace and name. It ignores the family, so the records of one pod have the same position in
-// every family. This improves CPU cache locality for code that iterates over one family and looks up records in other families.
+// hash returns the hash of a key's namespace and name, without k.Family. So a pod and its binding have the same position in their
+// hash tables. This improves CPU cache locality when a loop over all pods looks up their bindings.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate returns the position of a hash in the hash table. Positions are in hash order, which family.fill relies on.
+// locate returns the position of a hash in the hash table. A larger hash never gets an earlier position. The method family.fill
+// relies on this order.
 func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
@@ -145,7 +146,7 @@ func (v *View) Lookup(k Key) *Record {
 	return nil
 }
 
-// Len returns the number of records in a family.
+// Len returns the number of records of one type, such as pods.
 func (v *View) Len(f Family) int {
 	if fam := v.families[f]; fam != nil {
 		return fam.size
@@ -153,7 +154,7 @@ func (v *View) Len(f Family) int {
 	return 0
 }
 
-// All yields the records of a family in unspecified order.
+// All yields the records with the key prefix f, in unspecified order.
 func (v *View) All(f Family) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		fam := v.families[f]
@@ -175,14 +176,14 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view that contains just one family. Use it when you keep an old view to pass to [View.Since] later. The other
-// families can then be garbage collected.
+// Only returns a view that contains just the keys of family f. Use it to save memory when you keep an old view for a later call
+// of [View.Since].
 func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
 
-// Since yields the keys in a family that were added, changed or deleted since an earlier view. The order is unspecified. It skips
-// the data that both views share, so a comparison of consecutive views takes about a microsecond.
+// Since yields the keys of [Family] f that were added, changed or deleted since an earlier view. The order is unspecified.
+// Comparing consecutive views takes about a microsecond, because the data that they share is skipped.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		var none family
@@ -225,7 +226,7 @@ func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	return true
 }
 
-// ByNamespace yields the records of a family in one namespace, in unspecified order. It scans the whole family.
+// ByNamespace yields the records of type f in one namespace, in unspecified order. It scans all records of that type.
 func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range v.All(f) {
@@ -236,7 +237,7 @@ func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	}
 }
 
-// AllOf yields the values of type T in a family, in unspecified order.
+// AllOf yields the values of type T whose keys belong to f, in unspecified order.
 func AllOf[T any](v *View, f Family) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for r := range v.All(f) {
@@ -309,12 +310,12 @@ type Cache struct {
 
 	mu         sync.Mutex
 	changed    chan struct{} // closed and replaced with each new view
-	reached    int64         // revision of the latest progress notification; the view has all changes up to it
-	requesting bool          // a progress request is in flight
+	reached    int64         // the store has confirmed that c.view is up to date until this revision
+	requesting bool          // true while a call of store.Progress is running
 	subs       map[*Subscription]struct{}
 	ring       []Changes // the latest batches of changes, oldest first
 	size       int       // number of changes in ring
-	from       int64     // the ring has every change after this revision
+	from       int64     // c.ring contains every change after this revision
 }
 
 // NewCache returns an empty cache of the store s. Call Run to fill it.
@@ -379,7 +380,7 @@ func (c *Cache) watch(ctx context.Context) error {
 			continue
 		}
 		c.mu.Lock()
-		c.reached = max(c.reached, changes.Revision) // a progress notification needs no new view
+		c.reached = max(c.reached, changes.Revision) // a progress notification: only the revision has changed
 		c.mu.Unlock()
 	}
 	return w.Err()
@@ -408,8 +409,8 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill publishes the first view. The initial records are not delivered as changes, so existing subscriptions would miss them. For
-// this reason, fill drops those subscriptions.
+// fill sets the initial content of the cache. It closes all existing subscriptions, because they receive only changes and would
+// miss the initial records.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -490,7 +491,7 @@ func (c *Cache) requestProgress(ctx context.Context) {
 		return
 	}
 	c.requesting = true
-	go func() { // ends at the latest when ctx is canceled or the request times out
+	go func() { // exits when the request completes, times out or is canceled
 		if err := c.store.Progress(ctx); err != nil && ctx.Err() == nil {
 			c.log.Debug("watch progress request failed", "err", err)
 		}
@@ -527,7 +528,7 @@ func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 const followBuffer = 4096
 
 // Follow keeps the caller's state in sync with the cache until ctx is canceled. It first calls reset(view) with the current view.
-// It then calls apply(changes) for each later batch. If too many batches pile up, it starts over with the current view.
+// It then calls apply(changes) for each batch of changes. If the caller falls too far behind, Follow calls reset(view) again.
 func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Changes)) {
 	for ctx.Err() == nil {
 		view, sub := c.Subscribe(followBuffer)
@@ -541,7 +542,7 @@ func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Change
 
 // Interest selects the changes for a subscription. The zero value selects all.
 type Interest struct {
-	// Families selects records by family. Empty means all families.
+	// Families lists the key prefixes to match. An empty list matches all keys.
 	Families []Family
 	// Namespace, if set, excludes the records of other namespaces. Records without a namespace always match.
 	Namespace string
@@ -590,7 +591,7 @@ func (s *Subscription) filter(all []Change) []Change {
 	if first < 0 {
 		return all
 	}
-	var some []Change // copy, because all subscribers share the input
+	var some []Change // do not filter in place, because subscribers share the input slice
 	for i := range all {
 		if i < first || s.interest.matches(&all[i].Key) {
 			some = append(some, all[i])
@@ -625,7 +626,8 @@ func (s *Subscription) dropLocked() {
 	close(s.c)
 }
 
-// C yields changes until ctx is canceled or the subscription is dropped. A dropped subscription first yields its buffered changes.
+// C yields changes until ctx is canceled or the cache drops the subscription, for example because the reader is too slow. Changes
+// that were buffered before the drop are still delivered.
 func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		for {

@@ -35,13 +35,12 @@ var (
 	ErrClosed = errors.New("store closed")
 )
 
-// These limits apply to one call of Commit or CommitEach. The names refer to such a call as a round.
+// These limits apply to one call of Commit or CommitEach. In the constants' names, "Round" means one such call.
 const (
 	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
 	MaxOps = 120
-	// MaxRoundOps is etcd's default for --max-txn-ops. Each call must satisfy two limits:
-	//   - number of transactions + most writes in one transaction <= MaxRoundOps
-	//   - number of transactions + most conditions in one transaction <= MaxRoundOps
+	// MaxRoundOps is etcd's default for --max-txn-ops. In a commit of n transactions, each transaction may have at most
+	// MaxRoundOps-n writes and at most MaxRoundOps-n conditions.
 	MaxRoundOps = 128
 	// MaxValueBytes limits the size of one encoded record.
 	MaxValueBytes = 1 << 20
@@ -53,7 +52,7 @@ const (
 // Family is a group of keys with the same prefix and the same type of value.
 type Family string
 
-// The families, each with its value type and its writer.
+// The groups of keys in the store. Each comment gives the type of the values and who writes them.
 const (
 	Pods         Family = "pods"        // *spec.Pod, written by the user and the leader
 	Bindings     Family = "bindings"    // *spec.Binding, written by the leader
@@ -121,7 +120,7 @@ func (k Key) OldBinding() (pod spec.ObjectName, epoch int64, ok bool) {
 	return spec.ObjectName{Namespace: k.Namespace, Name: name}, epoch, err == nil
 }
 
-// Value is the content of a record. Its type depends on the family. It must not be modified after it was written or read.
+// Value is the content of a record. Its Go type depends on Key.Family. It must not be modified after it was written or read.
 type Value any
 
 // Record is a value with its key and revisions.
@@ -170,7 +169,7 @@ type LeaseID int64
 type Store interface {
 	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not exist.
 	Get(ctx context.Context, k Key) (Record, error)
-	// List reads all records of the given families at one revision. If no family is given, it reads the whole store.
+	// List reads all records under the given key prefixes, at a single revision. With no prefix, it reads the whole store.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
 	// Commit applies the transaction and returns its revision. It returns ErrConflict if a condition is false. After ErrUnknown,
 	// the transaction may or may not have been applied.
@@ -182,8 +181,8 @@ type Store interface {
 	// Watch delivers all changes after the given revision, in order. The changes of one revision always arrive in the same batch.
 	// The watch runs until it fails or ctx is canceled.
 	Watch(ctx context.Context, after int64) Watch
-	// Progress asks each watch to send an empty batch with the current revision. Other applications on the same etcd also raise
-	// the revision, and a watch does not see their writes. The request is asynchronous and best effort.
+	// Progress asks each watch to send an empty batch with the current revision. Without this, a watch would not notice when
+	// other applications on the same etcd raise the revision. The request is asynchronous and best effort.
 	Progress(ctx context.Context) error
 	// Grant creates an etcd lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)

@@ -28,13 +28,13 @@ const (
 	public class = iota + 1
 	// authenticated is the class of methods that accept any certificate of the cluster.
 	authenticated
-	// read is the class of methods that need a user with at least the role viewer.
+	// read is the class of methods that need a user with the role "viewer" or higher.
 	read
-	// write is the class of methods that need a user with at least the role editor.
+	// write is the class of methods that need a user with the role "editor" or higher.
 	write
 	// administer is the class of methods that need a user with the role admin.
 	administer
-	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than all classes for users.
+	// nodesOnly is the class of methods that need a node's certificate. It must be declared after the constants for user roles.
 	nodesOnly
 )
 
@@ -181,9 +181,10 @@ func authorize(ctx context.Context, method string) (context.Context, error) {
 	return context.WithValue(ctx, principalKey{}, p), nil
 }
 
-// Access returns interceptors that authorize every call. They write an audit log entry for denied calls, joins, logins, and calls
-// that need the role editor or admin. They return ErrDenied as a plain Go error, so they must run inside the interceptors that
-// convert errors to gRPC statuses.
+// Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also
+// log calls that need the editor or admin role.
+//
+// They return ErrDenied as a plain Go error. Chain them after the interceptors that convert errors to gRPC statuses.
 func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {

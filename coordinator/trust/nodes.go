@@ -36,18 +36,18 @@ func NodeOf(k store.Key) (node string, ok bool) {
 	return strings.CutPrefix(k.Name, nodePrefix)
 }
 
-// nodeRecord is the content of a "node.NAME" record. Each certificate of a node contains a series number. When the node joins or
-// is deleted, Series increases, which revokes all certificates with a lower number. Nodes that joined before this mechanism
-// existed have no record, and use the number 0.
+// nodeRecord determines which certificates of a node are revoked. It is stored under the key "node.NAME".
+//
+// Each node certificate contains a series number, and is revoked if that number is lower than Series. Series increases when the
+// node joins or is deleted. A node that joined with an older version of muster may have no record. Its number is then 0.
 type nodeRecord struct {
 	Series int64 `json:"series"`
-	// Expires is set when the node is deleted. By this time, all of the node's certificates will have expired. It is zero while
-	// the node's name is in use.
+	// Expires is the time by which all certificates of a deleted node will have expired. It is zero while a node with this name exists.
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// next returns the next series number for the node's certificates. The number is based on the current time, so that it increases
-// even if the previous number is no longer stored.
+// next returns a higher value for r.Series. Storing it revokes the node's existing certificates. The value is based on the
+// current time, so it increases even if the previous value is no longer stored.
 func (r nodeRecord) next(now time.Time) int64 { return max(r.Series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -111,7 +111,8 @@ func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	return a.checkRevoked(p)
 }
 
-// readNode reads the record with the series number of a node's certificates. It also reports whether the node itself exists.
+// readNode reads the nodeRecord, which determines which of the node's certificates are revoked. It also reports whether the node
+// itself exists.
 func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, revision int64, exists bool, err error) {
 	for _, k := range nodeObjects(name) {
 		switch _, err := a.store.Get(ctx, k); {
@@ -137,8 +138,8 @@ func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeFacts, Name: name}}
 }
 
-// startSeries chooses a new series number for the node's certificates, and adds a write of that number to the transaction t. It
-// returns ErrNodeExists if the node name is in use.
+// startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates
+// of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use.
 func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {

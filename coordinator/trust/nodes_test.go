@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cluster is an Authority with an in-memory store and a cache for revocations.
+// cluster is a test fixture: a certificate authority with an in-memory store. The cache of that store is used to detect revoked
+// certificates.
 type cluster struct {
 	*Authority
 	t     *testing.T

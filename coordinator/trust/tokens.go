@@ -59,7 +59,7 @@ type Token struct {
 	UsesLeft   int
 }
 
-// tokenRecord is the content of a "token.ID" record.
+// tokenRecord is the stored form of a token. Its name in the store is "token." followed by the token's ID.
 type tokenRecord struct {
 	Role    identity.Role `json:"role"`
 	Created time.Time     `json:"created"`
@@ -145,11 +145,11 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// Join exchanges a node token for the certificate of a new node. It revokes all earlier certificates for that node name. Both
-// returned certificates are DER-encoded.
+// Join exchanges a node token for the certificate of a new node. It also returns the CA certificate. Both are DER-encoded. Join
+// revokes all earlier certificates for that node name.
 //
-// Join records the use of the token before it signs the certificate, so concurrent joins can't exceed the token's limit. A client
-// may retry with the same key.
+// Join counts the use of the token before it signs, so concurrent joins can't use the token too often. A client may retry with
+// the same private key.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error) {
 	if err := checkNodeName(node); err != nil {
 		return nil, nil, err
@@ -204,8 +204,8 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err er
 	return a.signNode(principal(ctx), req)
 }
 
-// Review validates a bearer token that the calling node has received. It accepts only tokens with the role viewer. A node could
-// misuse any token that it receives, so monitoring tools must not send more powerful tokens.
+// Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to it. Only viewer tokens are
+// accepted. Clients must not send more powerful tokens, because the node could misuse them.
 func (a *Authority) Review(ctx context.Context, token string) error {
 	if _, err := a.Caller(ctx); err != nil {
 		return err
@@ -220,7 +220,8 @@ func (a *Authority) Review(ctx context.Context, token string) error {
 	return err
 }
 
-// Bearer authenticates the bearer token of an HTTPS request. This does not reduce the token's remaining uses. It rejects node tokens.
+// Bearer authenticates the bearer token of an HTTPS request. Node tokens are rejected. The request does not count toward the
+// token's maximum number of uses.
 func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principal, error) {
 	t, err := identity.ParseToken(token)
 	if err != nil {
@@ -260,8 +261,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for the key in csr, and returns the token's role. The optional callback extend can add
-// conditions and writes to the transaction that updates the token, or reject the request.
+// redeem consumes one use of a token for a certificate request, and returns the token's role. If the callback extend is not nil,
+// it receives the transaction that updates the token. The callback can add to the transaction, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
 ) (identity.Role, error) {
@@ -369,7 +370,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		if token != nil {
 			obsolete = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
-			node, err := parseNode(&rec) // keep a damaged record, because it may revoke certificates
+			node, err := parseNode(&rec) // never delete a damaged node record: it may say that certificates are revoked
 			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {

@@ -526,8 +526,8 @@ func TestAllowByRole(t *testing.T) {
 	}
 }
 
-// This test lists the required level of access for each method explicitly. It therefore fails if a change in package kind grants
-// more access by accident.
+// This test lists the required level of access for each API method explicitly. It therefore fails if a change in internal/kind
+// grants more access by accident.
 func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 	got := map[string]class{}
 	for _, pkg := range []protoreflect.FullName{"muster.v1", agentv1.File_muster_agent_v1_session_proto.Package()} {
@@ -640,7 +640,7 @@ func TestStreamsThatRevealSecretsAreAudited(t *testing.T) {
 	}
 }
 
-// words sorts the attributes of a log line.
+// words returns a log line with its words sorted, so that comparisons ignore the order of attributes.
 func words(line string) string {
 	all := strings.Fields(line)
 	slices.Sort(all)

@@ -33,7 +33,7 @@ type Report struct {
 	Window                      time.Duration
 	Machine, Agent, Supervisors spec.Usage
 	Probes                      spec.ProbeLateness
-	// Containers lists the usage of each container. Table.Put sorts it by UID.
+	// Containers lists the usage of each container. Table.Put sorts the list by UID.
 	Containers []Container
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// minLife is the minimum age at which a finished pod is replaced.
+// minLife is how old a pod must be before it can be replaced for having succeeded or failed.
 const minLife = 10 * time.Second
 
 // Pod is a Deployment's pod with its current state.
@@ -98,7 +98,7 @@ type rollout struct {
 	live []Pod
 	// gone contains the pods that are already in out.Delete.
 	gone map[*spec.Pod]bool
-	// newest is the latest Deployment revision, or nil. A paused Deployment creates pods from its template.
+	// newest is the latest Deployment revision, or nil. While the Deployment is paused, new pods use this revision's template.
 	newest *spec.DeploymentRevision
 	out    Decision
 }
@@ -108,8 +108,8 @@ func (r *rollout) want() int { return int(r.Spec.Replicas) }
 // isCurrent reports whether a pod was created from the current template.
 func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
-// available reports whether a pod has been ready for at least minReadySeconds. If the pod became ready more recently, the method
-// updates Decision.Recheck.
+// available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the method
+// schedules another check through Decision.Recheck.
 func (r *rollout) available(p Pod) bool {
 	if !p.Ready {
 		return false
@@ -194,8 +194,8 @@ func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
-	// As in Kubernetes, old pods and available new pods must add up to at least minAvailable. This sum includes unavailable old
-	// pods, because they might recover. If the sum allows deletions, the unavailable old pods are deleted first.
+	// As in Kubernetes, keep (old pods + available new pods) >= minAvailable. Old pods count even if they are unavailable,
+	// because they might recover. Unavailable old pods are deleted before available ones.
 	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
@@ -218,7 +218,7 @@ func (r *rollout) rollingUpdate() {
 	}
 }
 
-// shrink deletes matching pods in the given order until at most maxPods remain.
+// shrink deletes pods in the given order until at most maxPods remain. It skips pods for which the callback returns false.
 func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
 	over := r.remaining(nil) - maxPods
 	for _, p := range pods {

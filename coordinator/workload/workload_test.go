@@ -158,8 +158,8 @@ func TestScalingDownTakesAPodWithoutANodeBeforeOneThatIsNotReadyYet(t *testing.T
 func TestANewTemplateReplacesPodsStepByStep(t *testing.T) {
 	for _, tc := range []struct {
 		replicas           int32
-		created, deleted   int // pods created and deleted in step 1, which starts with all pods ready
-		created2, deleted2 int // pods created and deleted in step 2, after step 1 has completed
+		created, deleted   int // pod counts for rollout step 1, which starts with all pods ready
+		created2, deleted2 int // pod counts for rollout step 2, after step 1 has completed
 		availableThrough   bool
 	}{
 		{replicas: 1, created: 1, deleted: 0, created2: 0, deleted2: 1, availableThrough: true},
@@ -264,8 +264,8 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// The new pod is updated and the old pod is ready, so both counts equal the one desired replica. The rollout is still not
-	// complete, because the old pod exists.
+	// The status now shows one updated pod (the new one) and one ready pod (the old one). That looks like a complete rollout, but
+	// the old pod must be gone first.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}

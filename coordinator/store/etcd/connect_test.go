@@ -188,7 +188,7 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 			Then: []store.Write{{Key: key, Value: &spec.Blob{Data: []byte(text)}}},
 		})
 		if took = time.Since(began); errors.Is(err, store.ErrUnknown) {
-			return err // a read would time out too
+			return err // skip the Get below, which would also time out
 		}
 		if r, read := db.Get(t.Context(), key); read == nil {
 			revision = r.Revision

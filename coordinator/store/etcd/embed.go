@@ -33,7 +33,8 @@ const startTimeout = 60 * time.Second
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
-	// fillPause is the delay before each check of the Raft log. A healthy etcd is ready sooner, after about 0.1 s.
+	// fillPause is the delay before each check of the Raft log. A healthy etcd starts in about 0.1 s, so it is ready before the
+	// first check.
 	fillPause = 500 * time.Millisecond
 	// fillBatch is the maximum number of Raft entries to append at a time.
 	fillBatch = 1000
@@ -137,8 +138,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
-	// To recover from a full store, users delete objects and restart the coordinator. This may be such a restart, so reclaim the
-	// freed space.
+	// If the store is full, try to reclaim the space of deleted objects. This lets users recover by deleting objects and
+	// restarting the coordinator.
 	if errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
 			cfg.Log.Warn("store is full", "err", err)

@@ -40,7 +40,7 @@ const (
 	// listPage is the number of records per request when List reads from an external etcd. It is large, because etcd counts all
 	// remaining keys on every request.
 	listPage = 20_000
-	// embeddedPage is like listPage, but for the embedded etcd.
+	// embeddedPage is the number of records per request when List reads from the embedded etcd.
 	embeddedPage = 100_000
 	// decodeBatch is the number of records that one goroutine decodes.
 	decodeBatch = 1000
@@ -67,7 +67,7 @@ type Store struct {
 
 	mu      sync.Mutex // keeps watches from starting during Close
 	watches sync.WaitGroup
-	preload *preload // consumed by the first full List; guarded by mu
+	preload *preload // records read at start-up, for the first List of the whole store; guarded by mu
 }
 
 var _ store.Store = (*Store)(nil)
@@ -97,7 +97,7 @@ func (s *Store) Close() error {
 	s.stopping.Store(true)
 	err := s.client.Close()
 	if errors.Is(err, context.Canceled) {
-		err = nil // an in-process client returns this after a normal close
+		err = nil // an in-process client returns context.Canceled after a normal close
 	}
 	if s.server != nil {
 		s.server.Close()
@@ -177,8 +177,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns a substitute for a record that cannot be decoded, or nil if a substitute would be unsafe. Only ConfigMaps,
-// Secrets and events have substitutes. They do not affect where pods run, and can be replaced.
+// placeholder returns a substitute for a record that cannot be decoded. It does so only for ConfigMaps, Secrets and events, which
+// do not affect where pods run and can be recreated. For other kinds a substitute would be unsafe, so it returns nil.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -251,7 +251,7 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-// decodeAll decodes each kvs[i] into out[i]. If a key has an unknown format, its Record stays zero.
+// decodeAll decodes each kvs[i] into out[i]. It leaves out[i] unchanged if the key has an unknown format.
 func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error) {
 	for i, kv := range kvs {
 		if k, ok := parse(string(kv.Key)); ok && err == nil {
@@ -430,8 +430,8 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 // markKey is the key that Progress writes if etcd's progress notifications are unreliable.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
-// Progress implements store.Store. Old etcd versions can send a progress notification before they have sent all earlier events.
-// With those versions, Progress writes markKey instead. That write reaches the watches in the correct order.
+// Progress implements store.Store. Old etcd versions can send a progress notification ahead of earlier events. With those
+// versions, Progress does not request a notification, but writes a dummy key. Watches always receive writes in order.
 func (s *Store) Progress(ctx context.Context) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
@@ -440,7 +440,7 @@ func (s *Store) Progress(ctx context.Context) error {
 		for _, endpoint := range s.client.Endpoints() {
 			version, err := s.version(bctx, endpoint)
 			switch {
-			case err != nil: // skip it: an unreachable server cannot send notifications either
+			case err != nil: // skip an unreachable server, because it cannot send progress notifications
 				all = false
 			case !progressInOrder.in(version):
 				if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: markKey, Value: &spec.Blob{}}}}); err != nil {
@@ -463,11 +463,11 @@ func (s *Store) Progress(ctx context.Context) error {
 type fix map[int]int
 
 var (
-	// progressInOrder is the fix for etcd issue 15220. With it, etcd answers a progress request only after it has sent all
+	// progressInOrder lists the etcd versions that fix issue 15220. They answer a watch progress request only after sending all
 	// earlier events. Kubernetes also relies on this.
 	progressInOrder = fix{4: 31, 5: 13}
-	// freshReads is the fix for etcd issue 20418. With it, a linearizable read never returns stale data, even from a member that
-	// was paused or has lost its leadership.
+	// freshReads lists the etcd versions that fix issue 20418. In these versions, a linearizable read never returns stale data,
+	// even from a member that was paused or has lost its leadership.
 	freshReads = fix{4: 42, 5: 28, 6: 9}
 )
 
@@ -533,7 +533,7 @@ func (s *Store) Writable(ctx context.Context) error {
 }
 
 // UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is normally not counted,
-// because etcd reuses it. It is counted once the store has become read-only.
+// because etcd reuses it. If the store has become read-only, the whole file is counted.
 func (s *Store) UsedBytes() int64 {
 	if len(s.server.Server.Alarms()) > 0 {
 		return s.server.Server.Backend().Size()
@@ -553,7 +553,7 @@ func (s *Store) Reclaim(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
 	}
-	// With WithCompactPhysical, Compact waits until the old revisions are removed. The defragmentation uses the backend directly,
+	// First compact, and wait until the old revisions are physically removed. Then defragment by calling etcd's backend directly,
 	// because the in-process client of etcd 3.7 cannot defragment.
 	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
 		!errors.Is(err, rpctypes.ErrCompacted) {

@@ -106,7 +106,7 @@ func TestCanceledCallFailsUnlessItsWriteSucceeded(t *testing.T) {
 	if _, err := s.Get(ctx, key); !errors.Is(err, context.Canceled) {
 		t.Errorf("get: %v, want context.Canceled", err)
 	}
-	for range 2 { // the first List of an embedded store can take a different path
+	for range 2 { // list twice, because the first List of an embedded store may use preloaded records
 		if _, _, err := s.List(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("list: %v, want context.Canceled", err)
 		}
@@ -212,7 +212,7 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 	if err := s.Writable(t.Context()); err != nil {
 		t.Errorf("writable: %v", err)
 	}
-	// A restart reclaims the space automatically.
+	// Restarting the store frees the space of deleted keys, without a call of Reclaim.
 	empty(s, fill(s))
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -476,7 +476,7 @@ func TestFixesAreKnownByVersion(t *testing.T) {
 	}
 }
 
-// follow returns a filled cache that runs until ctx is canceled.
+// follow starts a cache of the store, and waits until the cache is ready. The cache runs until ctx is canceled.
 func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	t.Helper()
 	cache := store.NewCache(s, slog.New(slog.DiscardHandler))
@@ -491,7 +491,7 @@ func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	return cache
 }
 
-// waitForForeignWrite writes a key of another application and waits until the cache has reached its revision.
+// waitForForeignWrite writes a key that does not belong to muster. It then waits until the cache reaches the revision of that write.
 func waitForForeignWrite(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
 	t.Helper()
 	if _, err := s.client.Put(ctx, "/other", "x"); err != nil {

@@ -141,7 +141,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 // pageOf returns the number of the memory page that contains key, which points into the memory-mapped database file.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
-// findable reports whether a normal lookup finds the key. Such a lookup depends on the inner pages of the B+ tree, which may be corrupt.
+// findable reports whether b.Get finds the key. Get can miss an existing key if an inner page of the B+ tree is corrupt.
 func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
 // entryOf parses a database entry without copying it.
@@ -227,8 +227,9 @@ func (f *preload) stop() {
 	_ = f.reading.Wait() // the result is discarded
 }
 
-// listPreloaded returns all records. It combines the preloaded records with the writes since start-up. It works only once, and
-// fails if there is a concurrent write. If it fails, the caller lists the records through etcd instead.
+// listPreloaded returns all records. It takes the records that were read at start-up, and applies the later writes to them. Only
+// the first call can succeed, and a concurrent write makes it fail. After a failure, the caller lists the records through etcd's
+// API.
 func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error) {
 	s.mu.Lock()
 	f := s.preload
@@ -253,7 +254,9 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
 	if max(begun, done) > f.revision {
-		return nil, 0, errPreloadUnusable // a key may have been deleted since the preload, and a compaction erases deletions
+		// etcd has compacted revisions that are newer than the preloaded records. The code below could miss keys that were
+		// deleted in those revisions.
+		return nil, 0, errPreloadUnusable
 	}
 	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)
 	for n := range revisions {

@@ -27,7 +27,7 @@ const (
 // Call describes an intercepted call.
 type Call struct {
 	Op Op
-	// Key is set for Get.
+	// Key is set if Op is Get.
 	Key store.Key
 	// Txns is set for Commit and CommitEach.
 	Txns []store.Txn
@@ -107,7 +107,7 @@ func (f *Faults) BreakWatches(err error) {
 	f.breaker = make(chan struct{})
 }
 
-// inject runs a store call with the fault that was chosen for c.
+// inject calls f.decide to choose a fault for the store call c. It then runs the call with that fault.
 func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
 	var none T
 	f.mu.Lock()
