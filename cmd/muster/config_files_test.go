@@ -22,7 +22,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/")
 
-// A configFile describes an example file in deploy/. The field "given" lists the settings that are not commented out, as name and value.
+// A configFile describes an example file in deploy/. The file sets the name-value pairs in configFile.given. All other settings
+// are commented out.
 type configFile struct {
 	command string
 	head    string

@@ -21,8 +21,8 @@ import (
 const (
 	ExitFailed = 1
 	ExitUsage  = 2
-	// ExitConfig (EX_CONFIG) stops systemd from restarting a server whose settings are invalid or whose data needs repair.
-	// ExitUsage would be ambiguous, because a Go panic also exits with status 2.
+	// ExitConfig (EX_CONFIG) means that a server's settings are invalid or its data needs repair. On this status, systemd does
+	// not restart the server. Status 2 cannot be used for this, because a Go panic also exits with 2.
 	ExitConfig = 78
 )
 

@@ -126,8 +126,7 @@ func (o *options) report(obj object, err error) {
 }
 
 // maxConcurrentWrites limits the number of objects that are written in parallel. The limit is high because the store commits
-// parallel writes with a single disk sync. Later syncs can be slow, because the first pods may already be starting on the
-// coordinator's machine.
+// parallel writes with a single disk sync.
 const maxConcurrentWrites = 256
 
 // batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind and
@@ -287,8 +286,8 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	return out, applied
 }
 
-// place returns the node that the scheduler would choose for x, if x is an existing pod without a node. If x is a Deployment,
-// place returns the node for one replica. Otherwise it returns "".
+// place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a Deployment. For
+// any other object, it returns "".
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
 	switch v := x.value.(type) {
@@ -350,8 +349,9 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// checkServerFields compares the manifest's server-set fields, such as metadata.uid, with the live object. A different node name
-// or owner is an error, because the user would expect it to take effect. Any other difference is ignored with a warning.
+// checkServerFields checks fields in the manifest that only the server may set, such as metadata.uid. A value that differs from
+// the live object causes a warning. For the node name and the owner it causes an error, because the user probably wants to change
+// them.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil

@@ -53,7 +53,8 @@ func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 	violation := func(field, description, why string) *errdetails.BadRequest_FieldViolation {
 		return &errdetails.BadRequest_FieldViolation{Field: field, Description: description, Reason: why}
 	}
-	const hint = "; delete it first, or apply with --replace" // this text must match what other coordinator versions send
+	// Do not change this text. The client must also recognize it in errors from older and newer coordinators.
+	const hint = "; delete it first, or apply with --replace"
 	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
 	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
 	selector := violation("spec.selector", "Invalid value: field is immutable"+hint, "Invalid")

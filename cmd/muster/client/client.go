@@ -1,9 +1,13 @@
 // Package client implements the commands that use a cluster, such as apply, get and logs. They turn arguments into API calls and
-// responses into text. The rules about objects belong to the coordinator.
+// responses into text. The coordinator decides what happens to the objects.
 //
-// Each command is in the file of its name, with its flags and help text. options.go has the shared flags, connect.go the API
-// connection, kinds.go the parsing of TYPE/NAME arguments, and print.go the output formats. The table columns of each kind are
-// declared in package internal/kind.
+// Each command has its own file, such as apply.go, with its flags and help text. These files are shared:
+//   - options.go: common flags
+//   - connect.go: the API connection
+//   - kinds.go: parsing of TYPE/NAME arguments
+//   - print.go: output formats
+//
+// The table columns of each kind are declared in package internal/kind.
 package client
 
 import (

@@ -202,8 +202,8 @@ func TestClientConfigPrecedence(t *testing.T) {
 	}
 }
 
-// In this scenario, root runs the export to renew the certificate files. The directory belongs to the Prometheus user, who can
-// create links in it.
+// Root may run "muster config export" into a directory that another user owns, for example to renew Prometheus's certificate.
+// That user must not be able to redirect root's writes with a symlink.
 func TestConfigExportDoesNotFollowLinksOutOfTheDirectory(t *testing.T) {
 	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "passwd")
 	if err := os.Symlink(outside, filepath.Join(dir, "key.pem")); err != nil {

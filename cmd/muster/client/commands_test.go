@@ -351,7 +351,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for cuts := 2; cuts > 0; <-tick.C {
-		f.setPod(webPod("unrelated", "n1", true)) // the fake breaks a watch only when there is a change
+		f.setPod(webPod("unrelated", "n1", true)) // the fake server disconnects a watch only when a pod changes
 		f.mu.Lock()
 		cuts = f.cut
 		f.mu.Unlock()

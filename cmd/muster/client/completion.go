@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// completeObjects returns a shell completion for a type followed by object names.
+// completeObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods web".
 func completeObjects(o *options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) == 0 {

@@ -162,8 +162,8 @@ func (d *drain) run(ctx context.Context) error {
 	}
 }
 
-// timedOut prints the remaining pods if --timeout has expired, and otherwise returns err. It looks for the timeout in both ctx
-// and err, because the server may notice the deadline slightly before the client does.
+// timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server
+// also counts as a timeout, because it may arrive just before ctx expires.
 func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
 	if d.o.timeout > 0 && (isCode(err, codes.DeadlineExceeded) || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.timeout))
@@ -181,7 +181,7 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. It omits a finished pod that has no owner, even if the pod's eviction has started.
+// pods returns the pods that must leave the node. Finished pods without an owner may stay, even if they finished during their eviction.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := listPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {

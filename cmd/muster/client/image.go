@@ -127,7 +127,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 	return cmd
 }
 
-// findNodes selects the Ready nodes that run images.
+// findNodes selects the Ready nodes that support container images.
 func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 	nodes, _, err := listAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 	if err != nil {
@@ -306,7 +306,7 @@ func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 // interruptible wraps a reader. Reads from the result fail when ctx ends, even if the underlying reader is blocked.
 func interruptible(ctx context.Context, in io.Reader) io.ReadCloser {
 	r, w := io.Pipe()
-	go func() { // a read from a terminal can't be interrupted, so this may last until the process ends
+	go func() { // this goroutine may never exit, because a read from a terminal can't be interrupted
 		defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })()
 		_, err := io.Copy(w, in)
 		w.CloseWithError(err)

@@ -45,7 +45,7 @@ type query struct {
 	namespace string
 	name      string
 	selector  string
-	// These fields filter probes only.
+	// The next three fields apply only to queries for probes.
 	failing   bool
 	container string
 	probe     musterv1.ProbeKind

@@ -15,8 +15,8 @@ import (
 
 // This file converts API messages to their Kubernetes form, through internal/wire and internal/manifest.
 
-// unreadable stands for an API object that this client cannot convert exactly to its Kubernetes form. MarshalJSON encodes an
-// approximate version of the object, and fails if there is none.
+// unreadable replaces an API object that this client cannot convert exactly to its Kubernetes form. Its MarshalJSON method
+// encodes the approximation field, and fails if that field is nil.
 type unreadable struct {
 	err error
 	// approximation is a version of the object in which unknown enum values are replaced with defaults. It may be nil.
@@ -42,7 +42,7 @@ func kubernetesValue(k *kind.Kind, pb kind.Message) any {
 	}
 	known := proto.CloneOf(pb)
 	clearUnknownEnums(known.ProtoReflect())
-	value, _ = k.Encode(known) // nil if a cleared field has no default
+	value, _ = k.Encode(known) // value is nil if one of the cleared enum fields has no default
 	return unreadable{err, value}
 }
 

@@ -89,7 +89,7 @@ type metaChange struct {
 // maxMetaChanges limits the keys that one command may change.
 const maxMetaChanges = 1000
 
-// parse splits args into the object arguments and the changes that follow them.
+// parse splits args into two parts: the objects to modify, followed by changes of the form KEY=VALUE or KEY-.
 func (m *metaField) parse(args []string) (objects []string, changes []metaChange, err error) {
 	for _, a := range args {
 		key, value, sets := strings.Cut(a, "=")
@@ -200,7 +200,8 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 	if !same {
 		stored = *m.of(r.Object.GetMeta())
 	}
-	for _, ch := range changes { // check the result: the coordinator ignores changes to keys that an agent or controller owns
+	// Check that each change was stored. The coordinator ignores changes to keys that an agent or controller owns.
+	for _, ch := range changes {
 		v, ok := stored[ch.key]
 		if ok == !ch.remove && v == ch.value {
 			continue

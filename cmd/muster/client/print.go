@@ -29,7 +29,7 @@ var formats = []string{
 // printer writes objects in one output format, mostly with kubectl's printers.
 type printer struct {
 	out, warnings io.Writer
-	// format is the name of the format, without a "-file" suffix.
+	// format is the output format from -o, such as "json". A "-file" suffix is removed, so "jsonpath-file" becomes "jsonpath".
 	format string
 
 	yaml     printers.YAMLPrinter // reused, so that it prints "---" between the objects of a watch
@@ -104,7 +104,8 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 	return p.value(listValue(valuesOf(items, p.valueOf), revision))
 }
 
-// valueOf returns an item as "-o json" prints it. It prints a warning if this client had to replace unknown values with defaults.
+// valueOf returns the value that "-o json" prints for an item. Enum values that this client does not know are replaced with
+// defaults. In that case, valueOf prints a warning.
 func (p *printer) valueOf(i item) any {
 	v := i.value()
 	if u, ok := v.(unreadable); ok && u.approximation != nil {

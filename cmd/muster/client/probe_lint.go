@@ -157,7 +157,7 @@ func (o *options) printLint(all []lintWarning) error {
 // maxProbeWarnings limits the lint warnings that apply prints per object.
 const maxProbeWarnings = 5
 
-// warnOfProbes prints lint warnings for an applied object. It omits the rule no-liveness, which most new manifests would trigger.
+// warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning, which most new manifests would get.
 func (o *options) warnOfProbes(x *object) {
 	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {

@@ -318,7 +318,8 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	return nil
 }
 
-// synced is called after the watch has sent its initial list. An awaited object that was not in the list is treated as nonexistent.
+// synced is called after the watch has sent its initial list. If the command waits for an object that was not listed, that object
+// is treated as nonexistent.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return
@@ -397,7 +398,7 @@ func (l *orderedOutput) set(t objectRef, line string) {
 	}
 }
 
-// flush prints the lines that were delayed because an earlier object had no result.
+// flush prints all remaining lines, without waiting for the results that are still missing.
 func (l *orderedOutput) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

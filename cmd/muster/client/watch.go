@@ -120,7 +120,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 	known := map[string]item{}
 	gone := func(id string) (done bool, err error) {
 		was, ok := known[id]
-		if !ok { // a resumed watch may report deletions of objects that it never listed
+		if !ok { // a resumed watch may report the deletion of an unknown object
 			return false, nil
 		}
 		delete(known, id)

@@ -45,7 +45,7 @@ func streamed(streams ...[]string) *objectType {
 	}}
 }
 
-// followed calls follow and returns the events as text. It stops after the event that equals the parameter last.
+// followed calls follow and returns the watch events as text. It stops after the given event.
 func followed(t *testing.T, k *objectType, last string) (events []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

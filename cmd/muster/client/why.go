@@ -72,7 +72,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
 	return nil
 }
 
-// stepTime formats t as a time of day. It adds the date if t is not on the day on which the report s was made.
+// stepTime formats t as a time of day. It adds the date if the diagnosis was made on a different day.
 func stepTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
 	at, now := t.AsTime().Local(), s.GetTime().AsTime().Local()
 	if at.Format(time.DateOnly) == now.Format(time.DateOnly) {

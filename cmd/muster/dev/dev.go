@@ -390,8 +390,8 @@ func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error))
 	}
 }
 
-// writeContext reads the admin's client context from the coordinator's data directory and returns it. It also saves it to
-// client.yaml in Config.Dir and, if set, to Config.ContextFile.
+// writeContext returns the admin's connection settings, which it reads from the coordinator's data directory. It saves a copy to
+// client.yaml in Config.Dir. If Config.ContextFile is set, it also adds the settings to that file.
 func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(filepath.Join(d.dir("coordinator"), "client.yaml"))
 	if err != nil {

@@ -453,7 +453,7 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 	c.start()
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
-	// Cleanup would fail here, because the running cluster has locked the directory. Call the function kill directly instead.
+	// Call kill directly, not through Cleanup. Cleanup would fail, because the running cluster has locked its directory.
 	n, err := kill(t.Context(), func() ([]process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)

@@ -213,7 +213,7 @@ func (m *Machines) Heal(node string) error { return m.d.hosts.Heal(node) }
 // Boot starts the agent of a killed node again. The agent reuses its data directory.
 func (m *Machines) Boot(node string) error { return m.start(node, "") }
 
-// restartAfter is how long RestartExited waits, counted from an agent's last start, before it starts the agent again.
+// restartAfter is the minimum time from an agent's start until RestartExited may restart it.
 const restartAfter = 500 * time.Millisecond
 
 // RestartExited acts like a service manager: it restarts agents that have exited unexpectedly. For example, an agent can exit

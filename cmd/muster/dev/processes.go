@@ -82,11 +82,11 @@ func readProcess(pid int) (process, bool) {
 // dirSet selects servers by their data directories.
 type dirSet struct {
 	contains func(dataDir string) bool
-	// roots are directories that together contain all files of the selected servers.
+	// roots lists the paths under which the matching agents and coordinators keep all their files.
 	roots []string
 }
 
-// singleDir selects the server with the data directory dir.
+// singleDir returns a dirSet that matches only the data directory dir.
 func singleDir(dir string) dirSet {
 	dirs := pathSpellings(dir)
 	return dirSet{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
@@ -98,7 +98,8 @@ func subdirsOf(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone unless that is a muster command with a data directory in c.
+// role classifies the process by its command line. It returns roleNone if the process is not a muster command, or if its data
+// directory is not in the given set.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -143,8 +144,8 @@ func (p process) inPod(c dirSet) bool {
 	return false
 }
 
-// hasLockOpen reports whether the process has opened the lock file of the data directory dir. The PID file in dir is not reliable
-// by itself, because it may have been written in another PID namespace.
+// hasLockOpen reports whether the process has opened the lock file of the given data directory. Callers use it to verify a PID
+// from a PID file, which may have been written in another PID namespace.
 func (p process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
@@ -172,10 +173,10 @@ func pathSpellings(dir string) []string {
 	return slices.Compact(dirs)
 }
 
-// findProcesses returns the processes of the servers in c, including their guards, supervisors, containers and all descendants.
-// They are sorted in the order in which they should be killed. The calling process is never included.
+// findProcesses returns the processes of the servers that c selects, including their guards, supervisors, containers and all
+// descendants. The result is in the right order for killing them. It never includes the calling process.
 //
-// holders is a list of data directories. A process that has locked one of them also counts as a server.
+// The optional arguments are data directories. A process that has locked one of these directories also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]process, error) {
 	all, err := listProcesses()
 	if err != nil {

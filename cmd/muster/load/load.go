@@ -41,8 +41,8 @@ func bar(done float64, steps int) string {
 	return "[" + strings.Repeat("#", n) + strings.Repeat("-", width-n) + "]  "
 }
 
-// childCommand returns a hidden command that runs as a child process of a load test. It keeps only the text of an error.
-// Otherwise, the CLI would recognize the error's type and add a hint that is meant for users.
+// childCommand returns a hidden command that runs as a child process of a load test. The command converts its errors to plain
+// text, so that the CLI does not add hints for users to them.
 func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,

@@ -34,7 +34,8 @@ const (
 	startupGCPercent = 200
 	// heapPerStoreByte is the ratio of the coordinator's peak heap size during startup to the size of etcd's database file.
 	heapPerStoreByte = 14
-	// minHugePageStore is the size of etcd's database file, in bytes, from which huge pages are worthwhile.
+	// minHugePageStore is the minimum size of etcd's database file, in bytes, for using huge pages. A smaller store does not
+	// benefit enough.
 	minHugePageStore = 16 << 20
 )
 
@@ -92,7 +93,7 @@ func hugePagesOnRequest() bool {
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
 	if h.size > 0 {
-		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // a failure only costs memory
+		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // on failure, the process just uses more memory
 		h.size = 0
 	}
 	h.mu.Unlock()

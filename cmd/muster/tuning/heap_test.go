@@ -61,7 +61,8 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	before := resident(t)
 	const store = 64 << 20
 	h.BeginStartup(store)
-	if more := resident(t) - before; more > store && !testing.Short() { // race builds need more memory, and run with -short
+	// Skip this check with -short. That flag is used with the race detector, which needs more memory.
+	if more := resident(t) - before; more > store && !testing.Short() {
 		t.Errorf("%d bytes more are resident", more)
 	}
 	if !hugePagesOnRequest() {

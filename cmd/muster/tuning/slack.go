@@ -11,20 +11,20 @@ import (
 )
 
 const (
-	// agentSlack is how long the kernel may delay the agent's timers. The agent needs only millisecond precision. A large slack
-	// saves CPU time, because Go's sysmon thread wakes up less often. With the default of 50 µs, these wakeups take a quarter of
-	// the agent's CPU time.
+	// agentSlack is how long the kernel may delay the agent's timers. The agent needs only millisecond precision. A larger value
+	// saves CPU time, because Go's sysmon thread wakes up less often. With Linux's default of 50 µs, these wakeups take a quarter
+	// of the agent's CPU time.
 	agentSlack = time.Millisecond
 	// envSlack is the environment variable in which RaiseTimerSlack saves the original timer slack, in nanoseconds, before it
 	// re-executes the agent. Pods run with that original value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. It returns the original timer slack.
+// RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. This allowed delay is the timer slack.
 //
-// Threads inherit their slack when they are created, so RaiseTimerSlack re-executes the program and does not return. The new
-// program calls it again, and that call returns the result. If re-executing is impossible or unnecessary, RaiseTimerSlack changes
-// nothing and returns 0.
+// A new slack does not affect other existing threads, so RaiseTimerSlack sets it and then re-executes the program. When the
+// re-executed program calls RaiseTimerSlack, the call returns the original slack. If re-executing is impossible or unnecessary,
+// RaiseTimerSlack changes nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
