@@ -27,11 +27,11 @@ func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, true)
 }
 
-// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It writes PATH.new, swaps it with PATH,
-// and keeps both files, which avoids allocating an inode. Existing files keep their mode.
+// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It writes PATH.new and swaps it with
+// PATH. It keeps both files, so that later calls need not allocate an inode. Existing files keep their mode.
 //
-// Only the writer may read the file. Later calls overwrite both files in place, so another reader could see the content change
-// while it has the file open.
+// Use Rewrite only for files that have no concurrent readers. Later calls overwrite both files in place, so a reader could see
+// the content of its open file change.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)
@@ -41,7 +41,7 @@ func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	return finish(path, err, durable)
 }
 
-// Remove removes the file and its temporary file. Missing files are not an error.
+// Remove removes the file at path and the temporary file PATH.new. Missing files are not an error.
 func Remove(path string) error {
 	return errors.Join(removeIfExists(path+suffix), removeIfExists(path))
 }

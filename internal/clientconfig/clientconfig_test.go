@@ -103,7 +103,7 @@ func TestSetAndRemove(t *testing.T) {
 	}
 }
 
-// withCertificates returns a context with a self-signed certificate and its key.
+// withCertificates returns a client configuration with a self-signed certificate and its key.
 func withCertificates(t *testing.T) Context {
 	t.Helper()
 	key, err := identity.NewKey()

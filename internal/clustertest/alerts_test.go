@@ -162,7 +162,7 @@ func (c *Cluster) expireSoon(paths ...string) {
 type prometheus struct {
 	c     *Cluster
 	dir   string
-	fired string // the selectors of the alerts that have fired
+	fired string // one PromQL query for each alert that the test has seen firing
 }
 
 func startPrometheus(c *Cluster) *prometheus {

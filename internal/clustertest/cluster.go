@@ -316,7 +316,7 @@ func (c *Cluster) Muster(args ...string) string {
 	return out
 }
 
-// Try runs a client command with a timeout of 60 s and returns its stdout. An error includes its stderr.
+// Try runs a client command with a timeout of 60 s and returns its stdout. If the command fails, the error includes the command's stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
 func (c *Cluster) run(stdin string, args ...string) (string, error) {
@@ -455,7 +455,7 @@ func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() boo
 			c.dump()
 			c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
 		}
-		// Most conditions run a CLI command. Sleep longer after a slow check, so that parallel tests do not saturate the CPU.
+		// The callback cond usually runs a CLI command. Sleep longer after a slow call, so that parallel tests do not saturate the CPU.
 		time.Sleep(max(20*time.Millisecond, 2*time.Since(asked)))
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// spawnerEnv is the name of an environment variable. If it is set, the test binary calls spawn instead of running the tests. The
-// variable's value is the period argument of spawn.
+// spawnerEnv is an environment variable that makes the test binary call [spawn] instead of running the tests. Its value is a
+// duration, which is passed to [spawn].
 const spawnerEnv = "MUSTER_TEST_SPAWN"
 
 func TestMain(m *testing.M) {
@@ -103,8 +103,8 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 	return sum, pids
 }
 
-// attempts returns the total number of probe attempts. It counts consecutive equal results, so it is correct only if no probe's
-// result has ever changed.
+// attempts returns the total number of probe attempts. It is correct only if no probe's result has ever changed, because each
+// probe's counter restarts when the result changes.
 func (c *Cluster) attempts() (sum int) {
 	c.t.Helper()
 	var list struct {

@@ -64,7 +64,7 @@ func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
 		t.Errorf("containers %v, were %v", after, before)
 	}
 
-	// If etcd hangs for longer, the coordinator cannot confirm its leadership. The coordinator then stops serving until etcd recovers.
+	// During a long etcd outage, the coordinator cannot confirm that it is still the active one. It stops serving until etcd recovers.
 	db.Stop()
 	c.Eventually(30*time.Second, "the coordinator stops serving", func() bool {
 		b, err := os.ReadFile(first.Log)

@@ -173,7 +173,7 @@ func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 				c.Process(name).Wait(t, 15*time.Second)
 			}
 			c.net.Kill("coordinator")
-			if rounds(t) >= 20 { // "make soak" also tests a downtime that is longer than the lease
+			if rounds(t) >= 20 { // in "make soak", keep the cluster down for longer than a lease lasts
 				time.Sleep(20 * time.Second)
 			}
 			c.net.Boot("coordinator")

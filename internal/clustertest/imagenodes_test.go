@@ -132,7 +132,7 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
 	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever))
-	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // not in /tmp, because pods can't see the host's /tmp
+	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // not in /tmp, which is always hidden from pods
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -148,8 +148,8 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 		t.Errorf("a pod reads the node's credentials: %s", got)
 	}
 
-	// The pod "app" stays on its node after the node is reconfigured to refuse images. The agent must not ignore the image and
-	// run the pod's command as a host program.
+	// Restart the node with --images=refuse, while the pod "app" is still bound to it. The agent must refuse that pod, instead of
+	// running its command directly on the host.
 	c.KillMachine("node-1")
 	c.StartAgent("node-1", "--images=refuse")
 	c.eventuallyPrints("this node refuses images", "describe", "pod", "app")

@@ -54,7 +54,7 @@ func (c *Cluster) leftovers(uids []string) (all []string) {
 	return all
 }
 
-// inheritors returns the command lines of the processes that have an open descriptor for the path c.inherited().
+// inheritors finds the processes that still have the file c.inherited() open, and returns their command lines.
 func (c *Cluster) inheritors() (all [][]string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, l := range links {
@@ -167,7 +167,7 @@ func TestRandomKillsCauseNoDuplicatesOrLeaks(t *testing.T) {
 	c.mustLeaveNothing()
 }
 
-// allRunning reports whether every pod is in phase Running. Its containers may still be in restart backoff.
+// allRunning reports whether every pod is in phase Running. A pod in this phase may still have containers in restart backoff.
 func (c *Cluster) allRunning() bool {
 	for _, p := range c.Pods("") {
 		if p.Status.Phase != "Running" {

@@ -186,8 +186,8 @@ spec:
 	return p
 }
 
-// answers returns the results of the named pod's latest queries to the other pods. It returns an error if these queries may have
-// started before the given time.
+// answers returns the results of the named pod's latest queries to the other pods. It returns an error unless the queries
+// certainly started after the given time.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)
@@ -205,8 +205,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures describes the failed queries between the pods, or returns "" if all succeeded. Results from before the given time
-// count as failures. So do queries whose source address was rewritten.
+// failures describes the pod-to-pod queries that failed, or returns "" if all succeeded. A query also counts as failed if it ran
+// before the given time, or if its source address was rewritten.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {
@@ -224,7 +224,7 @@ func (p *peers) failures(since time.Time) string {
 	return b.String()
 }
 
-// mustReach waits until all peers can reach each other. It ignores the results of queries that started before the call.
+// mustReach waits until all pods in p can reach each other. Only requests that start after this call count.
 func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Helper()
 	since, trouble := time.Now(), ""
@@ -239,7 +239,7 @@ func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Logf("%s, all reach each other after %v", when, time.Since(since).Round(10*time.Millisecond))
 }
 
-// mustPublish checks that each peer's hostPort is reachable from another node and preserves the source address.
+// mustPublish checks that each pod's hostPort is reachable from another node, and that the pod sees the client's real address.
 func (p *peers) mustPublish() {
 	p.c.t.Helper()
 	for i, to := range []string{"node-1", "node-2", "node-3"} {

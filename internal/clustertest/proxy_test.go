@@ -186,7 +186,9 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 	begin, before := time.Now(), cpuTime(t, agents)
 	for i := range changes {
 		old, start := checksums[0](), time.Now()
-		c.Apply(endpoints(i*services/changes, 1)) // the new address sorts first, which shifts all four entries in the nftables map
+		// Replace one of a Service's four endpoints. The new address sorts first, so all four nftables map entries must
+		// change.
+		c.Apply(endpoints(i*services/changes, 1))
 		for slices.ContainsFunc(checksums, func(read func() string) bool { return read() == old }) {
 			if time.Sleep(time.Millisecond); time.Since(start) > 10*time.Second {
 				t.Fatal("the change has not reached all nodes")

@@ -146,8 +146,8 @@ func (s *shell) startDev() {
 	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
 }
 
-// cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The directory
-// is marked as a dev cluster, so that the command accepts it.
+// cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The command
+// accepts only dev clusters, so cleanUpLater first marks dir as a dev cluster.
 func (s *shell) cleanUpLater(dir string) {
 	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if err != nil {

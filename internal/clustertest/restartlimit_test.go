@@ -108,6 +108,6 @@ func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
 	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsReleased") {
 		t.Errorf("missing RestartsReleased event:\n%s", output)
 	}
-	// It is also valid if no pod was restarted. The restart limiter may start to defer restarts before it has allowed the first one.
+	// The count may be 0, because the restart limiter may defer even the first restart.
 	t.Logf("%d of 4 front ends were restarted", len(ever))
 }

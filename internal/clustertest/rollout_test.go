@@ -32,7 +32,8 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 	}
 }
 
-// minReadyDuring runs watchMinReady for as long as the callback runs, and returns the result.
+// minReadyDuring returns the lowest number of Ready pods that it saw while the callback ran. The second result describes the pods
+// at that moment.
 func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
@@ -84,7 +85,7 @@ spec:
 	if got := c.Pod("bare"); got.Metadata.UID != bare.Metadata.UID {
 		t.Errorf("the bare pod has uid %s, want %s still", got.Metadata.UID, bare.Metadata.UID)
 	}
-	// Draining the last node fails, because the budget blocks evictions and the bare pod fits on no other node.
+	// Draining the last node fails. The disruption budget blocks evictions, and the pod "bare" fits on no other node.
 	if out, err := c.Try("drain", "node-3", "--timeout", "3s"); err == nil ||
 		!strings.Contains(err.Error(), `the disruption budget "web"`) || !strings.Contains(err.Error(), "fits on no other node") {
 		t.Errorf("drain of the last node: %v\n%s", err, out)

@@ -27,13 +27,13 @@ type realServer struct {
 	dataPath string
 	// request is a bash command that sends a request to the server from inside the container.
 	request string
-	// answer is text that the request command must print.
+	// answer is text that the server's response must contain.
 	answer string
 	// logged is text that the server must log for each request.
 	logged string
 	// write is a bash command that stores the text "kept" in the server. It is empty if the test stores no data.
 	write string
-	// read is a bash command that prints the text stored by the write command. The test runs it after a restart.
+	// read is a bash command that fetches the stored text from the server and prints it. The test runs it after a restart.
 	read string
 	// exitCode is the expected exit code after the server has handled its stop signal.
 	exitCode int

@@ -191,14 +191,16 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	limit, count := 3*time.Second, 1 // allow for load from parallel tests; only "make soak" checks the target of 2 s
+	// Requests should avoid the killed node within 2 s, but only "make soak" checks that. Other runs allow 3 s, because
+	// parallel tests add load.
+	limit, count := 3*time.Second, 1
 	if rounds(t) > 2 {
 		limit, count = 2*time.Second, rounds(t)
 	}
 	for round := range count {
 		if round > 0 {
 			bootedMachine.end(c, "node-3")
-			c.Muster("delete", "pods", "-l", "at=node-3") // a new pod has no restart back-off
+			c.Muster("delete", "pods", "-l", "at=node-3") // replace the pods to reset their restart back-off
 		}
 		c.awaitAnswer("node-1", address, "on node-2")
 		c.awaitAnswer("node-1", address, "on node-3")

@@ -122,7 +122,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	})
 }
 
-// epochs returns the epochs of the pod instances that have written to w's file. It fails the test if two instances overlapped.
+// epochs returns the epochs of the pod instances that w has recorded. It fails the test if two instances ran at the same time.
 func (c *Cluster) epochs(w *Writers) []int64 {
 	c.t.Helper()
 	epochs, err := w.Epochs()

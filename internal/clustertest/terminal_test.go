@@ -140,7 +140,7 @@ spec:
 	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("web"); return p.Ready() })
 	for _, x := range []struct {
 		args string
-		// shows is the output that indicates that the command has started.
+		// shows is text that the command prints once it has started.
 		shows string
 		// raw is true if the command forwards all keys, including Ctrl-C, to the container.
 		raw bool

@@ -16,7 +16,7 @@ type Writers struct {
 	path string
 }
 
-// NewWriters returns a Writers whose file is in a directory that all pods can write to.
+// NewWriters returns a Writers, which detects overlapping instances of a pod. All pods can write to the directory of its file.
 func (c *Cluster) NewWriters(name string) *Writers {
 	c.t.Helper()
 	dir := filepath.Join(c.Dir, "shared")
@@ -62,7 +62,8 @@ spec:
 `, name, strings.ReplaceAll(script, "\n", "\n      "), w.path, limits, filepath.Dir(w.path), filepath.Dir(w.path))
 }
 
-// Epochs returns the distinct epochs that the pod has written, in order. It returns an error if two instances overlapped.
+// Epochs returns the distinct epochs that the pod's instances wrote to their shared file, in order. It returns an error if two
+// instances ran at the same time.
 func (w *Writers) Epochs() ([]int64, error) {
 	f, err := os.Open(w.path)
 	if os.IsNotExist(err) {

@@ -43,7 +43,7 @@ func newServer(t *testing.T, file string) *server {
 	return s
 }
 
-// resolve parses args, with --config-file if the server has a file, and calls Resolve.
+// resolve parses args and calls Resolve. If s has a config file, it first adds --config-file to args.
 func (s *server) resolve(t *testing.T, args ...string) error {
 	t.Helper()
 	if s.file != "" {

@@ -21,8 +21,8 @@ type Limit struct {
 	Total int
 	// Each is the fixed memory cost of one connection, in bytes.
 	Each int
-	// Sent, if true, adds every byte received from the peer to the connection's cost. Set it if the server buffers input before
-	// authentication.
+	// If Sent is true, every byte that a peer sends also counts toward the memory budget. Set it if the server buffers input
+	// before authentication.
 	Sent bool
 
 	mu      sync.Mutex
@@ -66,7 +66,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	return l.limit.Add(c), nil
 }
 
-// Add wraps c so that it counts against l. If the budget is exhausted and no connection is idle, Add closes c.
+// Add wraps c so that it counts against the memory limit l.Total. If the limit is exceeded and no connection is idle, Add closes c.
 func (l *Limit) Add(c net.Conn) *Conn {
 	conn := &Conn{Conn: c, limit: l, from: sourceOf(c.RemoteAddr())}
 	conn.Charge(l.Each)
@@ -86,7 +86,8 @@ func sourceOf(a net.Addr) netip.Addr {
 	return ip
 }
 
-// Charge records that the connection uses more memory. If this exceeds the Limit, Charge closes idle connections, or c itself.
+// Charge adds the given bytes to the connection's memory use. If the total of all connections then exceeds the Limit, Charge
+// closes idle connections. If that is not enough, it closes c.
 func (c *Conn) Charge(bytes int) {
 	c.limit.mu.Lock()
 	evicted := c.chargeLocked(bytes)
@@ -101,9 +102,9 @@ func (c *Conn) Release() {
 	c.releaseLocked()
 }
 
-// Pause marks the connection as idle until resume is called, so the Limit may close it to free memory. Use Pause while the
-// connection waits in a queue. If the Limit closes the connection during the pause, it calls cancel, which must not block or use
-// the Limit.
+// Pause marks the connection as idle until resume is called. Use Pause while the connection waits in a queue. During the pause,
+// the [Limit] may close the connection to free memory, and then calls cancel. The cancel function must not block or use the
+// Limit.
 func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
@@ -179,8 +180,8 @@ func (c *Conn) releaseLocked() {
 	c.released.Store(true)
 }
 
-// chargeLocked adds the given number of bytes to c's cost, and evicts idle connections while the budget is exceeded. If no idle
-// connection is left, it evicts c itself. The caller must close the returned connections.
+// chargeLocked adds the given number of bytes to c's memory use. It then evicts idle connections until the total fits the memory
+// budget. If no idle connection is left, it evicts c itself. The caller must close the returned connections.
 func (c *Conn) chargeLocked(bytes int) (evicted []*Conn) {
 	l := c.limit
 	if c.released.Load() {

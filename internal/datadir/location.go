@@ -17,8 +17,8 @@ import (
 type Location struct {
 	// Directory consists of the directory's device number, inode number and creation time. It is unique within one boot of the machine.
 	Directory string
-	// Machine is a hash that identifies the directory on this machine, even across reboots. It covers hardware IDs, because the
-	// inode alone would be the same on a cloned disk. It is empty if the hardware has no ID.
+	// Machine identifies the directory on this machine, even across reboots. It is a hash of the inode and the machine's hardware
+	// ID. The inode alone would be the same on a cloned disk. Machine is empty if the hardware has no ID.
 	Machine string
 }
 

@@ -26,7 +26,7 @@ type Machine struct {
 }
 
 // Dirs returns these directories:
-//   - m.Own, and the other data directories with the same parent
+//   - the caller's data directory (m.Own), and the other data directories with the same parent
 //   - /var/lib/muster, and the data directories in it
 //   - the data directories of running servers
 //
@@ -51,8 +51,8 @@ func (m *Machine) Dirs() []string {
 	return m.known
 }
 
-// lockedDirs finds the data directories of running servers through their open lock files. It skips processes in other PID
-// namespaces, so a container cannot pose as a server.
+// lockedDirs returns the data directories of running agents and coordinators. It finds them by looking for open lock files in
+// /proc. It skips processes in other PID namespaces, so that a container cannot pretend to be a muster server.
 func lockedDirs() (dirs []string) {
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {

@@ -52,7 +52,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
-		last = st.Restarts // the container is waiting, so Restarts does not count its next start yet
+		last = st.Restarts // the container is waiting to restart, so st.Restarts has not been incremented yet
 	}
 	if st.Last.Terminated != nil {
 		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
@@ -253,7 +253,7 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 	}
 	p := sc.Probe(e.Probe)
 	attempts := e.Attempts
-	if e.Probe == 0 && !t.FromAgent { // only the agent knows why the container ended, so show failed probes as a hint
+	if e.Probe == 0 && !t.FromAgent { // without data from the agent, show failed probes as a possible cause of the exit
 		for _, a := range t.resultsOf(sc, 0, "") {
 			if a.Start.Before(e.FinishedAt) && a.Result == spec.ResultFailure {
 				t.addAttempt(sc, a)

@@ -28,15 +28,15 @@ import (
 
 // Limits of a Recorder.
 const (
-	// WriteEvery is the minimum interval at which Recorder.Next returns updates of the same Event.
+	// WriteEvery is the minimum time between two updates that Recorder.Next returns for the same Event.
 	WriteEvery = time.Minute
-	// SimilarMax limits the events within SimilarWindow that differ only in their message. Any further such events are combined
-	// into one Event.
+	// SimilarMax is the number of similar events that are kept separate within SimilarWindow. Further ones are combined into one
+	// Event. Events are similar if they differ only in their message.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
 	// Burst is the number of new Events that one object may get at once.
 	Burst = 25
-	// Refill is the interval at which an object may get further new Events after it has used up Burst.
+	// Refill sets the rate limit for an object that has used up its Burst: one new Event per Refill.
 	Refill = 5 * time.Minute
 	// MaxEvents is the maximum number of cached Events. It also limits the number of objects whose event rate is tracked.
 	MaxEvents = 4096
@@ -56,7 +56,7 @@ type Recorder struct {
 	objects map[spec.ObjectRef]*object
 	// fresh lists the events that Next has never returned, oldest first.
 	fresh []*entry
-	// repeated contains the events that have occurred again since Next last returned them.
+	// repeated contains the events that Recorder.Next has already returned, and that have occurred again since then.
 	repeated map[*entry]struct{}
 	dropped  uint64
 }
@@ -70,7 +70,7 @@ type entry struct {
 	key     key
 	event   spec.Event
 	written time.Time
-	// dirty is true if the event has changes that Next has not returned.
+	// dirty is true if the event is new, or has changed since Recorder.Next last returned it.
 	dirty bool
 }
 
@@ -228,8 +228,8 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// Too many objects are tracked, so one must be forgotten, which resets its rate limit. To keep that effect small, sample
-		// a few objects and forget the one with the most tokens left.
+		// Too many objects are tracked, so forget one. Forgetting an object resets its rate limit. Therefore sample a few
+		// objects, and choose the one that is furthest from its limit.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
@@ -262,7 +262,8 @@ func (o *object) take(now time.Time) bool {
 }
 
 // shouldCombine reports whether an event must be combined with similar events. This is the case if the object recently had
-// SimilarMax other messages with the same event type and reason. Otherwise, it remembers the message.
+// SimilarMax other messages with the same event type and reason. If the result is false, the message is remembered for later
+// calls.
 func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })

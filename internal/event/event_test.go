@@ -59,7 +59,7 @@ func TestFirstOccurrenceIsImmediateAndUpdatesAreThrottled(t *testing.T) {
 		if n := <-stop; n < 9 || n > 11 {
 			t.Errorf("%d writes in 10 minutes, want one a minute", n)
 		}
-		drain(t, r, time.Minute) // discard the final update
+		drain(t, r, time.Minute) // discard the last pending write of the repeated event
 		if n := len(drain(t, r, time.Hour)); n != 0 {
 			t.Errorf("%d writes without news", n)
 		}

@@ -30,8 +30,8 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 	}
 }
 
-// A new coordinator stored a new session in the lease, but the store's response was lost. This coordinator has therefore not
-// acknowledged any renewal. However, a renewal that the previous coordinator acknowledged may still be valid.
+// A new coordinator writes a node's lease, but the store's response is lost. So this coordinator acknowledges no renewal. The
+// lease must not expire early, because a renewal acknowledged by the previous coordinator may still be valid.
 func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
 		TTL: t10}, 5, 100*time.Second, 100*time.Second)

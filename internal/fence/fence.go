@@ -33,11 +33,11 @@ const (
 	// survive its restart.
 	ShutdownTTL = 2 * time.Minute
 	// QuarantineWindow stops an unstable node from blocking failover. Normally, a node that reconnects reopens its sealed lease
-	// and keeps its pods. If this has happened twice within QuarantineWindow, the next seal quarantines the node: its new
-	// sessions are refused for a while.
+	// and keeps its pods. A node that does this twice within QuarantineWindow is unstable. When its lease is sealed again, the
+	// node is quarantined: it cannot open a session for a while.
 	QuarantineWindow = 2 * time.Minute
-	// QuarantineGrace is how long an unstable node's sessions are still refused after its lease has expired. This gives the leader
-	// time to move the node's pods. See QuarantineWindow.
+	// QuarantineGrace is how long an unstable node must wait to reconnect after its lease has expired. This gives the leader time
+	// to move the node's pods. QuarantineWindow defines when a node is unstable.
 	QuarantineGrace = 5 * time.Second
 	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last lease renewal. An agent
 	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run
@@ -77,14 +77,16 @@ type Incarnation struct {
 	Instance string
 	// Boot is the kernel's boot ID.
 	Boot string
-	// Directory distinguishes the data directory from its copies during one boot. It is empty if unknown.
+	// Directory is an ID that differs between the data directory and any copy of it. It is valid only until the machine reboots,
+	// and is empty if unknown.
 	Directory string
-	// Machine distinguishes the data directory from its copies, and stays the same across reboots. It is empty if unknown.
+	// Machine is a hash of the machine's hardware ID and the data directory's inode. A copy of the directory therefore has a
+	// different hash. The hash survives reboots, and is empty if unknown.
 	Machine string
 }
 
-// Same reports whether l and m have the same data directory and the same boot. If so, a restarted agent knows about all pods that
-// it started earlier.
+// Same reports whether l and m have the same data directory and the same boot ID. If so, a restarted agent knows about all pods
+// that it started earlier.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
@@ -98,8 +100,8 @@ func (l Incarnation) DifferentDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether the newer incarnation m proves that the machine has rebooted, which killed all pods of l. This is true
-// if both have the same data directory and machine, but different boot IDs.
+// EndedBy reports whether the machine has certainly rebooted between l and the newer m. A reboot kills all pods. The result is
+// true if l and m have the same data directory and machine, but different boot IDs.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
@@ -109,13 +111,13 @@ type Record struct {
 	State State
 	// Grantor identifies the coordinator process that acknowledges renewals. It changes with every restart.
 	Grantor string
-	// Session is the number of the agent's session that holds the lease.
+	// Session is the session number of the agent that holds the lease.
 	Session int64
 	Incarnation
 	// TTL is an upper bound on the lease durations that have been granted in this session.
 	TTL time.Duration
-	// Remaining is the time until a sealed lease expires. A process that reads this record counts from the moment when it first
-	// sees the state Sealed.
+	// Remaining is the time until a sealed lease expires. Each process counts it from the moment when that process first sees the
+	// lease as Sealed.
 	Remaining time.Duration
 	// Quarantined means that new sessions are refused until the lease's expiry time plus QuarantineGrace.
 	Quarantined bool
@@ -123,11 +125,12 @@ type Record struct {
 
 // The reasons to refuse a session.
 var (
-	// ErrNameTaken means that an agent with a different [Incarnation] may still have a valid lease for this node name.
+	// ErrNameTaken means that another agent may still have a valid lease for this node name. Agents are identified by their
+	// [Incarnation].
 	ErrNameTaken = errors.New("node name is taken: an agent of this name, or its pods, may still run on another machine or from " +
 		"another data directory; if this data directory is a copy, run only one of the two")
-	// ErrStale means that the number of a new session is not higher than the previous one. The request is outdated, or its agent
-	// runs on a copy of the data directory.
+	// ErrStale means that the requested session number is not higher than the node's last session number. Either the request is
+	// outdated, or the agent runs on a copy of the data directory.
 	ErrStale = errors.New("session number is not above the last one")
 	// ErrQuarantined means that the node may not open a session until its pods have moved.
 	ErrQuarantined = errors.New("node is quarantined until its pods have moved")

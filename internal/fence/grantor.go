@@ -21,13 +21,13 @@ type Grantor struct {
 	revision int64
 	// missing is set if the lease has been deleted from the store. The field rec then keeps the last known value.
 	missing bool
-	// open is set while the grantor acknowledges renewals for the session in rec.
+	// open is true while this coordinator acknowledges lease renewals from the session that rec names.
 	open bool
-	// received is the arrival time of the last Hello or renewal of the session in rec.
+	// received is when the agent's last request to open or renew the lease arrived.
 	received time.Duration
-	// seen is the time at which this process first observed rec.
+	// seen is the monotonic time at which this process first saw the current revision of the lease.
 	seen time.Duration
-	// extended is set when the longer TTL for a graceful coordinator shutdown has been stored.
+	// extended is true once the lease has been stored with a longer TTL, to prepare for a graceful coordinator shutdown.
 	extended bool
 	// extensionAcked is set when a renewal has been acknowledged with the longer TTL from Extend.
 	extensionAcked     bool
@@ -40,9 +40,9 @@ type grantorFaults struct {
 	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
 
-// NewGrantor returns the grantor for a lease record that is stored at the given revision. Pass a zero Record if the node has no
-// lease. The arguments "self" and "start" are the ID and the start time of this coordinator process. All earlier coordinators
-// must have stopped acknowledging renewals before this process started.
+// NewGrantor returns a Grantor for a node's lease, which is stored at the given revision. Pass a zero Record if the node has no
+// lease. The arguments "self" and "start" are the ID and the start time of this coordinator process. By that time, all earlier
+// coordinators must have stopped acknowledging renewals.
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
@@ -56,8 +56,8 @@ func (g *Grantor) Record() (Record, int64) {
 	return g.rec, g.revision
 }
 
-// Missing notifies the grantor that the lease was deleted from the store, for example by an operator. The expiry time is still
-// computed from the last observed record.
+// Missing records that the lease was deleted from the store, for example by an operator. The deletion does not change when the
+// lease expires.
 func (g *Grantor) Missing() { g.missing = true }
 
 // Received returns the monotonic clock reading at which the agent's last Hello or renewal arrived. It returns false if this
@@ -71,8 +71,7 @@ func (g *Grantor) margin() time.Duration {
 	return Margin(g.rec.TTL)
 }
 
-// expiry returns the monotonic clock reading at which the lease expires. By then, the deadlines of all fenced pods under this
-// lease have passed.
+// expiry returns when the lease expires, on the monotonic clock. By then, each fenced pod under this lease has reached its kill deadline.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":
@@ -84,7 +83,7 @@ func (g *Grantor) expiry() time.Duration {
 	case g.noRestartWait:
 		return g.start
 	}
-	// Only an earlier coordinator process can have acknowledged a renewal, and it did so before this process started.
+	// This coordinator process has not renewed the lease. The last renewal therefore happened before the process started.
 	return g.start + g.rec.TTL + g.margin()
 }
 
@@ -109,18 +108,20 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		// Pods may still have deadlines based on the previous session's longer TTL.
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
-		g.open = false // the previous session must not renew while the new record is being written
+		g.open = false // the previous session must not renew while the new lease record is being written
 	}
 	return next, nil
 }
 
-// rebooted reports whether the given incarnation proves that the node has rebooted since the session in g.rec was opened.
+// rebooted reports whether the node has certainly rebooted since its last session was opened. The second argument identifies the
+// agent that is now connecting.
 func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
 	return g.rec.EndedBy(next) && now-max(g.start, g.received) >= MinRebootTime
 }
 
-// Opened must be called after the record from Admit has been written at the given revision. The first argument is the time at
-// which the Hello arrived. If a newer record has already been observed, Opened returns false and the session stays closed.
+// Opened marks a session as open. Call it after storing the lease record that Admit returned, and pass the revision of that
+// write. The first argument is when the agent's session request arrived. If g has already seen a newer lease record, Opened
+// returns false and the session stays closed.
 func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
 	if revision < g.revision {
 		return false
@@ -136,8 +137,8 @@ func (g *Grantor) Revision(session int64) (int64, bool) {
 	return g.revision, g.open && session == g.rec.Session
 }
 
-// Observe applies a lease record that was read from the store. It ignores a record with an outdated revision. The grantor stops
-// acknowledging renewals if the record's state is not Open, or if the record belongs to another grantor or session.
+// Observe updates g with a lease record from the store. It ignores a record with an outdated revision. If the lease is no longer
+// Open, or belongs to another coordinator or session, g stops acknowledging renewals.
 func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= g.revision {
 		g.missing = false
@@ -166,9 +167,9 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 	return min(g.ttl, g.rec.TTL), nil
 }
 
-// LowerTTL returns a lease record with the configured TTL, to replace a longer stored TTL such as ShutdownTTL. The argument is
-// the longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if no session
-// is open, if the stored TTL is not longer, or if that TTL is still needed.
+// LowerTTL returns a lease record that lowers the stored TTL, such as ShutdownTTL, to the configured TTL. The argument is the
+// longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if no session is
+// open, or if the stored TTL is already low enough. It also returns false while the higher TTL is still needed.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
@@ -178,9 +179,9 @@ func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	return next, true
 }
 
-// Seal completes the sealing that the leader has started. It stops acknowledging renewals and returns a record in the state
-// Sealed. The record contains the time left until all pod deadlines have passed. Seal returns false if the current state is not
-// Sealing.
+// Seal stops acknowledging renewals and returns a lease record in the state Sealed. The record contains the time left until the
+// lease deadlines of all pods have passed. The leader must first have set the lease's state to Sealing. In any other state, Seal
+// returns false.
 func (g *Grantor) Seal(now time.Duration) (Record, bool) {
 	if g.rec.State != Sealing {
 		return Record{}, false
@@ -207,8 +208,9 @@ func (g *Grantor) Extend() (Record, bool) {
 // ExtensionAcked reports whether a renewal has been acknowledged with the longer TTL from Extend.
 func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 
-// CancelExtension undoes Extend. It closes the session and returns a record with the previous TTL. It returns false and does
-// nothing if the TTL is not extended, or if a renewal was already acknowledged with the extended TTL.
+// CancelExtension undoes Extend. It closes the session and returns the lease record with its previous TTL.
+//
+// It does nothing and returns false in two cases: the TTL is not extended, or a renewal has already granted the longer TTL.
 func (g *Grantor) CancelExtension() (Record, bool) {
 	if !g.extended || g.extensionAcked && !g.cancelAckedExtension {
 		return Record{}, false
@@ -228,7 +230,7 @@ func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision > g.revision {
 		g.seen = now
 	}
-	// g.rec may already equal rec, if Observe saw the write first.
+	// Compare with >=, because Observe may already have stored rec in g.rec.
 	g.extended = g.extended || g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL)
 	g.rec, g.revision = rec, revision
 }

@@ -118,8 +118,8 @@ func (h *Holder) Withdraw(session int64, b Binding) {
 	}
 }
 
-// Unassigned returns the known bindings that this session has not assigned. It returns nil until the complete list of assignments
-// has arrived.
+// Unassigned returns the bindings in h that the coordinator has not assigned in this session. It returns nil until the complete
+// list of assignments has arrived.
 func (h *Holder) Unassigned() []Binding {
 	if !h.synced {
 		return nil
@@ -153,7 +153,7 @@ func (h *Holder) Assigned(b Binding) bool {
 	return d != nil && h.synced && d.session == h.session
 }
 
-// MaxRemaining returns the time left until the latest deadline of any binding.
+// MaxRemaining returns the time left until the lease deadlines of all pods have passed.
 func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	var longest time.Duration
 	for _, d := range h.bindings {

@@ -17,7 +17,8 @@ func newHello(session int64, instance, boot string) Hello {
 	return Hello{Session: session, Incarnation: Incarnation{Instance: instance, Boot: boot}}
 }
 
-// opened returns a grantor that started at 100 s and opened session 1 at 101 s, at revision 5.
+// opened returns a Grantor with an open lease for session 1. The coordinator started at time 100 s, and the lease was stored at
+// time 101 s with revision 5.
 func opened(t *testing.T) *Grantor {
 	t.Helper()
 	o := NewGrantor("run2", t10, Record{}, 0, 100*time.Second, 100*time.Second)
@@ -155,7 +156,7 @@ func TestAdmittingAnotherInstanceStopsAcks(t *testing.T) {
 	if _, err := o.Admit(113*time.Second, newHello(1, "j", "b")); err != nil { // 101 s + TTL + margin
 		t.Fatal(err)
 	}
-	// The new session's record has not been written yet.
+	// The lease record for the new session has not been stored yet.
 	if _, err := o.Renew(113*time.Second, 1); !errors.Is(err, ErrNotOpen) {
 		t.Errorf("a late renewal: %v", err)
 	}
@@ -269,7 +270,7 @@ func TestInheritedExtensionIsLoweredOnlyWhenUnused(t *testing.T) {
 		t.Fatalf("the TTL was not lowered: %+v", low)
 	}
 	o.Written(103*time.Second, low, 7)
-	// A second graceful shutdown extends the lease again.
+	// When the coordinator shuts down gracefully a second time, it extends the lease again.
 	hold, ok := o.Extend()
 	if !ok {
 		t.Fatal("no second shutdown extension")
@@ -355,7 +356,7 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	if !s.LastChoice(now) {
 		t.Error("the node is not the last choice for placement")
 	}
-	// Reopening the lease counts toward a quarantine only if it happened within QuarantineWindow.
+	// A node that has reopened its sealed lease twice is not quarantined if that was more than QuarantineWindow ago.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
 		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
@@ -381,7 +382,7 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 	h.Sent(4, 3, 23*time.Second)
 	h.Acked(4, 3, t10, 24*time.Second)
 	h.Acked(4, 2, t10, 25*time.Second) // out of order
-	h.Acked(4, 9, t10, 25*time.Second) // never sent
+	h.Acked(4, 9, t10, 25*time.Second) // renewal 9 was never sent
 	h.Acked(3, 3, t10, 25*time.Second) // an older session
 	if at, ok := h.Deadline(b); !ok || at != 33*time.Second {
 		t.Errorf("deadline %v %v, want 33s", at, ok)
@@ -443,7 +444,7 @@ func TestSupervisorPublishesAndArmsBeforeStart(t *testing.T) {
 	if !s.MayStart(now, 108*time.Second) || s.MayStart(107*time.Second+1, 108*time.Second) {
 		t.Error("want MayStart to be true with a second left, and false with less")
 	}
-	// SIGTERM is due one second before the deadline. The supervisor sleeps for half of the time until then.
+	// The deadline is at 108 s, so SIGTERM is due at 107 s. The supervisor sleeps for half of the 7 s that remain.
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Wait, Until: 103500 * time.Millisecond}) {
 		t.Errorf("%+v", st)
 	}
@@ -473,8 +474,8 @@ func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	}
 }
 
-// The kill timer must never be set later than the deadline that the supervisor reported to the agent. It must also never be set
-// later than the deadline that the agent wrote to their shared memory.
+// The timer that kills a fenced pod must never be set later than either of two deadlines. One is the deadline that the supervisor
+// reported to the agent. The other is the deadline that the agent wrote to their shared memory.
 func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)

@@ -17,7 +17,7 @@ type pageSlot struct {
 type modelNode struct {
 	*machine
 	id          int         // index of the node's lease
-	incarnation Incarnation // Boot is empty here and is filled in for each Hello
+	incarnation Incarnation // sent in each Hello message, with the current boot ID added
 	boot        int
 	session     int64          // survives reboots
 	stopped     map[int64]bool // the epochs of instances that were stopped on request; survives reboots
@@ -59,8 +59,8 @@ type agent struct {
 	helloAt time.Duration
 	number  uint64
 	want    assigned
-	fenced  map[int64]int64 // maps an epoch to the session in which that instance was killed
-	slots   map[int64]int   // maps an epoch to its index in modelNode.page
+	fenced  map[int64]int64 // by pod epoch: the session during which the agent noticed that the pod was fenced
+	slots   map[int64]int   // maps an epoch to the pod's slot in the simulated shared memory
 	broken  bool
 }
 
@@ -378,7 +378,7 @@ func (s *sup) die() {
 			n.launch(s.epoch, s.slot)
 			return
 		}
-		// The lease expired, so the pod may restart only in a newer session.
+		// The lease expired, so the agent must open a new session before it may restart the pod.
 		a.fenced[s.epoch] = n.session
 		a.hello()
 	})

@@ -27,7 +27,7 @@ type conn struct {
 	stream  []func() // messages in flight
 }
 
-// run simulates one coordinator process, which is both the leader and the grantor of all leases.
+// run simulates one coordinator process, which acts as the leader and grants all leases.
 type run struct {
 	process
 	w        *world
@@ -41,7 +41,7 @@ type run struct {
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
-	early    bool // grant ShutdownTTL before it is stored; see bugEarlyExtension
+	early    bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
 	held     [modelNodes]bool
 }
 
@@ -152,8 +152,8 @@ func (r *run) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	})
 }
 
-// push sends assignments to node i. It sends nothing until r.view includes the lease write that opened the node's session. The
-// first message has the complete list of assignments, and later messages have changes.
+// push sends assignments to node i. The first message has the complete list, and later messages have changes. It sends nothing
+// until r.view has reached the revision at which the node's session was opened.
 func (r *run) push(i int) {
 	c := r.conns[i]
 	if c == nil || r.view.rev < c.opened {

@@ -42,8 +42,8 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
-// knownSeeds lists random seeds for the injected bugs that the simulation rarely detects. If a seed no longer exposes its bug,
-// the test searches for another seed.
+// knownSeeds maps each injected bug that is hard to trigger to a random seed that triggers it. If a seed stops working, the test
+// searches for another one.
 var knownSeeds = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyExtension: 2973}
 
 func TestEverySeededBugIsCaught(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 // a history, is single-threaded and determined by its seed.
 //
 // Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
-// are suspended, paused and rebooted, their clocks differ in offset and rate, and their kernels kill as late as the protocol
-// allows.
+// are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
+// as the protocol allows.
 //
 // The model checks two properties. The pod never runs twice at the same moment (safety), and it runs again after the faults stop
 // (progress).
@@ -114,7 +114,7 @@ func (m *machine) clock() time.Duration {
 	return m.offset + time.Duration(float64(m.w.now-m.uncounted)*m.rate)
 }
 
-// until returns the simulated time at which the machine's clock will show the given reading, assuming no further pauses.
+// until converts a future time on this machine's clock to simulation time. It assumes that the clock will not pause.
 func (m *machine) until(at time.Duration) time.Duration {
 	return max(m.w.now, m.w.now+time.Duration(float64(at-m.clock())/m.rate)+1)
 }
@@ -375,7 +375,7 @@ func (w *world) copyNode() {
 		n.incarnation, n.boot = Incarnation{Instance: of.incarnation.Instance}, of.boot
 	case w.bug == bugCopiedBoot:
 		n.incarnation, n.boot = of.incarnation, of.boot+1
-	case w.rng.IntN(2) == 0: // the agent has detected that its directory is a copy
+	case w.rng.IntN(2) == 0: // the agent has detected that its data directory was copied from another node
 		n.incarnation.Instance, n.session = "copy", 1000
 	}
 	w.logf("node %d is copied", n.id)
@@ -413,7 +413,9 @@ func (w *world) chaos() {
 		n.suspend(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
 	}
 	if w.chance(w.f.pause) && !n.paused {
-		n.paused = true // pause only once, because the protocol tolerates a total pause of only Margin/3
+		// A pause also stops the node's clock. Pause only once, because the protocol lets a clock lose at most Margin/3 in
+		// total.
+		n.paused = true
 		n.suspend(w.between(0, Margin(w.ttl)/3), false)
 	}
 	if w.chance(w.f.reboot) {

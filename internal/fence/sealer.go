@@ -12,8 +12,8 @@ type Sealer struct {
 	// reopened lists the times at which the node reconnected and reopened its sealed lease, oldest first.
 	reopened []time.Duration
 
-	// avoidUntil is the time until which the scheduler avoids this node after a quarantine (see QuarantineWindow).
-	// Record.Quarantined can't be used for this, because it is cleared when the node reconnects.
+	// avoidUntil is set if the node's lease was sealed several times within QuarantineWindow. Until this monotonic time, the
+	// scheduler prefers other nodes. Unlike Record.Quarantined, the field stays set when the node reconnects.
 	avoidUntil time.Duration
 	// inheritWait injects a bug for tests: a sealed lease counts as expired immediately.
 	inheritWait bool
@@ -38,8 +38,8 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	s.rec, s.revision = rec, revision
 }
 
-// Missing notifies the sealer that the lease was deleted from the store, for example by an operator. The next call of Seal
-// recreates the lease from the last observed record.
+// Missing records that the lease was deleted from the store, for example by an operator. The next call of Seal recreates the
+// lease from its last known state.
 func (s *Sealer) Missing() { s.revision = 0 }
 
 // Seal returns a record in the state Sealing, or false if the lease is not open. The caller must write the record with a

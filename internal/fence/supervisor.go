@@ -3,7 +3,7 @@ package fence
 import "time"
 
 const (
-	// MinTimeToStart is the time that must remain before a pod's lease deadline for one of its containers to start.
+	// MinTimeToStart is the minimum time that must be left on a pod's lease. With less time left, no container of the pod may start.
 	MinTimeToStart = time.Second
 	// MaxTermLead caps the grace period between SIGTERM and SIGKILL when the lease expires.
 	MaxTermLead = 500 * time.Millisecond
@@ -18,22 +18,23 @@ type Action uint8
 const (
 	// Wait tells the caller to sleep until Step.Until.
 	Wait Action = iota
-	// Publish tells the caller to write Step.At to the memory that it shares with the agent. This tells the agent how long the
-	// pod may still run.
+	// Publish tells the supervisor to write the pod's deadline, Step.At, to shared memory. The agent reads it there to learn how
+	// long the pod may still run.
 	Publish
-	// Arm tells the caller to set the kernel timer that kills the pod to Step.At minus KillLead. If that time has passed, the
-	// supervisor and its pod are killed immediately.
+	// Arm tells the caller to set the kernel timer that kills the pod. The timer must fire at Step.At minus KillLead. If that
+	// time has passed, the supervisor and its pod are killed immediately.
 	Arm
-	// Term tells the caller to send the stop signal to the containers. The kill timer stays armed. This action is final.
+	// Term tells the caller to send the stop signal to the containers. The timer that kills the pod keeps running. No other
+	// action follows.
 	Term
-	// Refuse tells the caller not to start the pod, because less than MinTimeToStart remains. This action is final.
+	// Refuse tells the caller not to start the pod, because its lease expires in less than MinTimeToStart. No other action follows.
 	Refuse
 )
 
 // Step is the next action of a supervisor, with its argument.
 type Step struct {
 	Action Action
-	// At is the pod's deadline. It is set for the actions Publish and Arm.
+	// At is the deadline at which the pod must be killed. It is set if Action is Publish or Arm.
 	At time.Duration
 	// Until is the monotonic clock reading at which to call Next again. It is set for the action Wait.
 	Until time.Duration
@@ -47,16 +48,17 @@ type Step struct {
 //	  ▼          └─ new deadline ──┘
 //	Refuse
 //
-// Publish comes before Arm, so the agent never underestimates how long the pod may run. The caller reads the deadline again
-// between these two steps, in case the agent has lowered it.
+// Publish tells the agent which deadline the timer will use, and Arm then sets the timer. In this order, the agent never
+// underestimates how long the pod may run. The caller reads the deadline again between these two steps, in case the agent has
+// lowered it.
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// pending is the deadline that the next Arm step will use, unless the agent lowers it first.
+	// pending is the next deadline for the kill timer. The agent may still lower it before the timer is set.
 	pending time.Duration
-	// armed is the kill timer's current deadline, or 0 before the first Arm step.
+	// armed is the kill timer's current deadline, or 0 if the timer has not been set yet.
 	armed time.Duration
-	// published is the deadline that the last Publish step reported to the agent.
+	// published is the deadline that the supervisor last reported to the agent.
 	published time.Duration
 
 	supervisorFaults
@@ -80,8 +82,8 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next returns the next step. The argument page is the pod's current deadline, as read from the memory shared with the agent. It
-// is 0 if the agent has reused the pod's slot in that memory for another binding.
+// Next returns the next step. The caller reads the pod's lease deadline from the memory shared with the agent, and passes it as
+// "page". The value 0 means that the agent has reused the pod's slot in that memory for another binding.
 func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -115,8 +117,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. The argument page is the pod's deadline, as read from the memory shared with
-// the agent. Both this deadline and that of the kill timer must be at least MinTimeToStart in the future.
+// MayStart reports whether a container may start. The pod's lease and its kill timer must both have at least MinTimeToStart left.
+// The second argument is the lease deadline, as read from the memory shared with the agent.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
 	if s.stage == ended || page-now < MinTimeToStart {
 		return false

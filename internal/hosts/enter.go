@@ -71,7 +71,7 @@ func (n *Net) Do(name string, f func() error) error {
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // a locked thread exits with its goroutine
+		runtime.LockOSThread() // Go terminates a locked thread when its goroutine returns
 		if unix.Gettid() != unix.Getpid() {
 			done <- f()
 			return
@@ -133,7 +133,7 @@ func (n *Net) Processes(name string) ([]Process, error) {
 	return found, nil
 }
 
-// has reports whether pid is a process in the host, other than its init process.
+// has reports whether the process runs in this simulated host. The host's init process does not count.
 func (h *host) has(pid int) bool {
 	if pid == h.init.Process.Pid {
 		return false

@@ -42,7 +42,7 @@ const exitTimeout = 10 * time.Second
 type Net struct {
 	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
-	// number is unique among the Nets that this process has created. It is part of the cgroup names.
+	// number identifies this Net within the process. It is part of the cgroup names.
 	number int64
 	// bridgeNS is the bridge's network namespace.
 	bridgeNS netns.NsHandle
@@ -80,7 +80,7 @@ type host struct {
 	groups cgroups
 }
 
-// nets counts the Nets that this process has created.
+// nets counts the simulated networks that this process has created.
 var nets atomic.Int64
 
 var errNotRoot = errors.New("simulated hosts require root")

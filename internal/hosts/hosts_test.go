@@ -509,7 +509,8 @@ func TestNoThreadStaysInHostNamespace(t *testing.T) {
 	})
 }
 
-// The test runs itself as a subprocess, the victim. The victim creates hosts, prints the PIDs of their processes, and waits to be killed.
+// The test starts a copy of itself as a subprocess. The subprocess creates hosts, prints the PIDs of their processes, and waits
+// to be killed.
 func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	short(t)
 	if os.Getenv("MUSTER_TEST_VICTIM") != "" {
@@ -518,7 +519,7 @@ func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("simulated hosts require root")
 	}
-	// Become a subreaper, so that the test does not depend on init to reap the victim's children.
+	// The test kills a child process. Become a subreaper, so that the test can reap the orphans without depending on init.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -169,7 +169,7 @@ func (n *Net) Heal(name string) error {
 // syncPort sets the host's bridge port up or down, according to h.cut.
 func (n *Net) syncPort(h *host) error {
 	if h.init == nil {
-		return nil // Net.plug sets the port's state when the host boots
+		return nil // the host is off; Net.plug sets its bridge port up or down at boot
 	}
 	link, err := n.links.LinkByName(h.port)
 	if err != nil {

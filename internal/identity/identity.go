@@ -41,7 +41,7 @@ const MaxRequest = 8 << 10
 // Kind says whether a [Principal] is a coordinator, a node or a user.
 type Kind string
 
-// The kinds.
+// The kinds of certificate holders.
 const (
 	KindCoordinator Kind = "coordinator"
 	KindNode        Kind = "node"

@@ -61,7 +61,7 @@ const AnyNode = "node.muster.internal"
 // AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake completes.
 const AgentServerName = "agents.muster"
 
-// AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h has a certificate at the time of the call, the
+// AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h already holds the agent's certificate, the server
 // name gets a prefix that is unique to this agent.
 func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c := ClientTLS(ca, h)
@@ -74,7 +74,7 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return c
 }
 
-// agentLabelLength is the length of the DNS label that each agent puts in front of AgentServerName.
+// agentLabelLength is the length of the unique prefix that each agent adds to AgentServerName in a TLS handshake, without the dot.
 const agentLabelLength = 32
 
 // agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The label is derived from the private
@@ -88,8 +88,8 @@ func agentName(cert *tls.Certificate) string {
 	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName returns the server name (SNI) that an agent has sent in a raw TLS ClientHello. The result includes the prefix
-// added by AgentTLS, if there is one. It is "" if the client is not an agent.
+// FindAgentName returns the server name (SNI) in an agent's raw TLS ClientHello. The name is AgentServerName, optionally with a
+// prefix that is unique to the agent. The result is "" if the client is not an agent.
 func FindAgentName(hello []byte) string {
 	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {

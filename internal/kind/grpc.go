@@ -52,7 +52,7 @@ func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
 	return k.service().Methods().ByName(protoreflect.Name(string(v) + noun))
 }
 
-// Call calls a standard method other than Watch.
+// Call calls the kind's gRPC method for the given verb, such as GetPod. To watch, use [Kind.Watch] instead.
 func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, req Request) (resp Response, err error) {
 	m := k.method(v)
 	if m == nil {
@@ -91,11 +91,11 @@ type Handlers struct {
 	Watch                             func(ctx context.Context, req Request, send func(Response) error) error
 }
 
-// ServiceDesc returns the kind's gRPC service, whose standard methods are implemented by the handlers in h. Interceptors see the
-// generated message types, not Request and Response.
+// ServiceDesc returns the kind's gRPC service description. The handlers in h implement the standard methods, such as Get and
+// List. gRPC interceptors receive the generated protobuf messages, not this package's Request and Response.
 //
-// The second argument is the generated service description. It supplies all methods that h does not implement. Pass the zero
-// value if h implements every method.
+// All other methods come from the second argument, which is the generated service description. Pass the zero value if h
+// implements every method.
 func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc {
 	desc := &grpc.ServiceDesc{
 		ServiceName: string(k.service().FullName()), Metadata: k.service().ParentFile().Path(),

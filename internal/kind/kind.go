@@ -48,7 +48,7 @@ type Roles struct{ Read, Write, Delete identity.Role }
 
 var defaultRoles = Roles{Read: identity.RoleViewer, Write: identity.RoleEditor, Delete: identity.RoleEditor}
 
-// For returns the lowest role that may call the standard method v.
+// For returns the minimum role for a verb, such as Get or Delete.
 func (r Roles) For(v Verb) identity.Role {
 	switch v {
 	case Get, List, Watch:
@@ -89,15 +89,15 @@ func (i *Info) Singular() string { return strings.ToLower(i.Name) }
 // Plural returns the lower-case plural, as in "muster get configmaps".
 func (i *Info) Plural() string { return strings.ToLower(i.PluralName) }
 
-// declaration is the typed form of a Kind. T is the kind's Go type, and M is its protobuf message. See Kind for the meaning of
-// the fields.
+// declaration is like Kind, but its functions use concrete types. T is the kind's Go type, and M is its protobuf message. See
+// Kind for the meaning of the fields.
 type declaration[T spec.Object, M Message] struct {
 	Info
 	toProto     func(T) M
 	fromProto   func(M) (T, error)
 	admit       func(T, spec.Options) []spec.FieldError // nil if users can't write the kind
 	admitUpdate func(old, updated T) []spec.FieldError  // if nil, every change is allowed
-	encode      func(M) (manifest.JSON, error)          // if nil, Form.Encode is used
+	encode      func(M) (manifest.JSON, error)          // if nil, Info.Form.Encode is used
 	columns     []column[M]
 }
 
@@ -148,7 +148,7 @@ func All() []*Kind {
 	return slices.SortedFunc(slices.Values(all), func(a, b *Kind) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// Records describes to wire.Codec how to encode the objects of each kind in the store.
+// Records returns one wire.Record per kind. wire.Codec uses them to encode objects for the store.
 func Records() []wire.Record {
 	var records []wire.Record
 	for _, k := range all {

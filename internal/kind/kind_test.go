@@ -27,7 +27,7 @@ func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	}
 }
 
-// This test also fails if a kind's key prefix in the store, Info.Family, is already used for muster's internal data.
+// Each kind has a key prefix in the store. This test also checks that muster's internal data does not use the same prefix.
 func TestEveryKindSurvivesTheStore(t *testing.T) {
 	codec := wire.Codec{Kinds: Records()}
 	for _, k := range All() {
@@ -49,8 +49,8 @@ func TestEveryKindSurvivesTheStore(t *testing.T) {
 	}
 }
 
-// The functions pack and unpack silently skip unknown fields. This test fails if a standard message gets a new field that is
-// missing from Request or Response.
+// The structs Request and Response must have every field of the protobuf messages of Get, List and the other standard methods. A
+// missing field would be dropped silently during conversion.
 func TestStandardMethodsCarryEveryField(t *testing.T) {
 	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}
 	var checkFilled func(m protoreflect.Message)

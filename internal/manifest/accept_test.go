@@ -21,7 +21,7 @@ var kubernetesDefaults = map[string]string{
 	"appArmorProfile": `{"type":"Unconfined"}`, // the default on a node without AppArmor
 }
 
-// withoutDefault lists the fields that muster rejects regardless of their value. Volume sources are not listed.
+// withoutDefault lists the unsupported fields that have no default value, so muster rejects every value. Volume sources are not listed.
 var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
 
 // This test fails if Kubernetes adds a field and muster rejects the field's default value. Either accept that value, or add the

@@ -89,7 +89,7 @@ func TestErrorsPerDocumentAreLimited(t *testing.T) {
 					t.Errorf("%s: Failed() = %v, value %v; want a failure without a value", o.Source, o.Failed(), o.Value)
 				}
 			}
-			if name == "twice" { // skip the count, because the JSON decoder itself limits errors about duplicate fields
+			if name == "twice" { // do not count the errors: the JSON decoder has its own limit for errors about duplicate fields
 				return
 			}
 			if n := countErrors(t, objects); n > MaxErrors+1 || name != "validation" && n < MaxErrors/2 {

@@ -84,7 +84,7 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 		switch {
 		case m.encoding():
 			codes.emit(JSON{"operator": map[bool]string{true: "In", false: "NotIn"}[r.In], "values": nil})
-		case isInit && c.RestartPolicy == "": // validation rejects restartPolicyRules here, so skip the errors of each rule
+		case isInit && c.RestartPolicy == "": // this container must not have restartPolicyRules at all; validation reports that
 		case !m.has("exitCodes"):
 			codes.fail("", spec.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":
@@ -104,7 +104,7 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	if _, given := requests[corev1.ResourceEphemeralStorage]; given {
 		m.decoder.warn(m.path+".requests[ephemeral-storage]", "ignored: placement does not count disk space")
 	}
-	// After decoding, an explicit zero looks the same as an unset amount. Validation can't check it then, so check it here.
+	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0 from an unset value.
 	checkZero := func(name corev1.ResourceName, request, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
 			m.fail("requests["+string(name)+"]", spec.NotBuilt, "0", "a request of 0 together with a limit")

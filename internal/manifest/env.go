@@ -64,7 +64,8 @@ func mapEnvFrom(m *Mapper, e *spec.EnvFrom) {
 	})
 }
 
-// mapConfigRef maps a reference to a ConfigMap or Secret. The field's name is the kind followed by the given suffix, as in "secretRef".
+// mapConfigRef encodes or decodes a reference to a ConfigMap or Secret. The manifest field is named "configMap"+suffix or
+// "secret"+suffix.
 func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper)) {
 	for _, k := range []string{spec.KindConfigMap, spec.KindSecret} {
 		if ref := m.objectIf(strings.ToLower(k[:1])+k[1:]+suffix, *kind == k); ref != nil {
@@ -76,7 +77,7 @@ func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper))
 	}
 }
 
-// mapFieldRef maps "fieldRef", a reference to a pod field such as metadata.name.
+// mapFieldRef decodes or encodes "fieldRef", a reference to a pod field such as metadata.name.
 func mapFieldRef(m *Mapper, fieldPath *string) {
 	ref, version := m.objectIf("fieldRef", *fieldPath != ""), "v1"
 	if ref == nil {

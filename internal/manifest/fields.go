@@ -29,8 +29,8 @@ type fieldTable map[string]fieldSupport
 
 var listFields = fieldTable{"apiVersion": supported, "kind": supported, "items": supported, "metadata": ignored}
 
-// set adds fields with the support level u to the table. The first argument is the path of their parent, and the second is a
-// space-separated list of field names. All parent fields are marked as nested.
+// set gives the named fields the support level u. The first argument is the path of their parent field, and the second is a
+// space-separated list of names. Every field along that path gets the support level "nested".
 func (f fieldTable) set(at, names string, u fieldSupport) {
 	for name := range strings.FieldsSeq(names) {
 		path := join(at, name)
@@ -42,11 +42,11 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// acceptedValues lists the values that Decode accepts for otherwise unsupported fields, as JSON. These values describe what
-// muster does anyway, and most of them are Kubernetes' defaults.
+// acceptedValues lists, as JSON, the values that Decode accepts in unsupported fields. These values match muster's fixed
+// behavior, and most of them are Kubernetes' defaults.
 //
-// Each key matches the end of a field's path. For a list field, the values apply to its items. The zero value of a non-pointer
-// field is always accepted.
+// Each key is a suffix of a field's path. If the field is a list, each item is compared with the values. The zero value of a
+// non-pointer field is always accepted.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.os":                  {`{"name":"linux"}`},
@@ -62,7 +62,7 @@ var acceptedValues = map[string][]string{
 	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // the two values differ only for persistent volumes
 	"privileged":               {`false`},
 	"procMount":                {`"Default"`},
-	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // the two values differ only with seLinuxOptions
+	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
 	"seLinuxOptions":           {`{}`},
 	"supplementalGroupsPolicy": {`"Merge"`},
 	"windowsOptions":           {`{}`, `{"hostProcess":false}`},
@@ -150,9 +150,8 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether two field paths refer to the same problem. The first path must be a volume's unsupported source,
-// and the second the hostPath of that volume. Validation reports a missing hostPath for such a volume, which would mislead the
-// user.
+// isVolumeSource reports whether the first field path is a volume's unsupported source, and the second is that volume's
+// hostPath.path. Validation reports a missing hostPath for such a volume. The caller drops that misleading error.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

@@ -25,13 +25,15 @@ type Form struct {
 	check    func(spec.Object) []spec.FieldError
 }
 
-// forms has all registered forms. It changes only during initialization.
+// forms has one entry for each supported kind of manifest. It changes only during initialization.
 var forms []*Form
 
 // Register makes Decode accept manifests of the Kubernetes type K. It must be called during initialization.
 //
-// The mapping function declares the supported fields, except for the metadata. Decode reports all other fields of K as "not built
-// yet". The check function receives a copy of the decoded object. It must apply the defaults and validate the result.
+// The mapping function declares the supported fields. The metadata fields are added automatically. If a manifest sets any other
+// field of K, Decode reports that field as "not built yet".
+//
+// The check function receives a copy of the decoded object. It must apply the defaults and validate the result.
 func Register[K, T any, P interface {
 	*T
 	spec.Object
@@ -52,7 +54,7 @@ func Register[K, T any, P interface {
 	return form
 }
 
-// Encode returns the manifest of an object, which must be of the form's kind. The result shares slices and maps with the object.
+// Encode converts an object of kind f.Kind to a manifest. The result shares slices and maps with the object.
 func (f *Form) Encode(o spec.Object) JSON {
 	m := &Mapper{pass: &pass{}, object: JSON{"apiVersion": f.APIVersion, "kind": f.Kind}}
 	f.mapping(m, o)
@@ -68,7 +70,8 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 	d.reportUnsupported(typed, f.fields())
 	d.addValidationErrors(f.check(f.read(fields, &pass{decoder: d, validating: true})))
 	if !d.object.Failed() {
-		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // decode again, because f.check added defaults to the first result
+		// Decode the object again to get it without defaults. f.check has added defaults to the copy above.
+		d.object.Value = f.read(fields, &pass{decoder: discardErrors()})
 	}
 }
 
@@ -98,7 +101,7 @@ func supportedKinds() string {
 	return "supported values: " + strings.Join(quoted, ", ") + `, "List"`
 }
 
-// These forms convert the types in internal/spec to and from manifests.
+// Each Form converts one type of internal/spec to and from a manifest.
 var (
 	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod) []spec.FieldError {
 		return append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)

@@ -45,9 +45,9 @@ type Options struct {
 	// IgnoreUnsupported turns errors about unsupported fields into warnings. An unsupported volume source remains an error,
 	// because the pod could not work without the volume.
 	IgnoreUnsupported bool
-	// KeepServerFields controls fields that only the server may set. If it is true, they are moved to Object.ServerFields, so
-	// that the caller can compare them with the live object. If it is false, spec.nodeName and metadata.ownerReferences cause
-	// errors, and the other such fields cause warnings.
+	// KeepServerFields moves the fields that only the server may set to Object.ServerFields. The caller can then compare them
+	// with the live object. Without this option, most of these fields cause warnings, but spec.nodeName and
+	// metadata.ownerReferences cause errors.
 	KeepServerFields bool
 }
 
@@ -59,14 +59,15 @@ type Object struct {
 	Kind, Namespace, Name string
 	// StoredKind is set if muster stores objects of this kind and apiVersion.
 	StoredKind bool
-	// Value is the converted object, such as a *spec.Pod. It has no defaults yet, not even a namespace.
-	// It is nil if Failed reports true or if muster ignores the kind.
+	// Value is the decoded object, such as a *spec.Pod. Defaults are not applied yet, so the namespace may be empty. Value is nil
+	// if the object is invalid (see [Object.Failed]) or if muster ignores its kind.
 	Value spec.Object
 	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
 	AnyReplicas bool
-	// Errors lists the errors and warnings with their Kubernetes field paths. All items of a List share the limit MaxErrors. If
-	// earlier items have reached it, this slice is empty even for a failed item. Decode then appends an extra Object of the kind
-	// List, which reports the number of omitted errors.
+	// Errors lists the errors and warnings with their Kubernetes field paths.
+	//
+	// A manifest of kind List reports at most MaxErrors errors in total. Errors may therefore be empty for an invalid item of a
+	// List. Decode reports the number of omitted errors in an extra Object of kind List.
 	Errors []spec.FieldError
 	// ServerFields contains the manifest's fields that only the server may set. It is nil unless Options.KeepServerFields is set.
 	ServerFields []ServerField

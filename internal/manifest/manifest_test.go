@@ -268,8 +268,8 @@ func TestAliasesAreExpanded(t *testing.T) {
 	}
 }
 
-// leaves calls f for every leaf field of type t, with the field's path and a function named fill. Given a value of type t, fill
-// sets only that field. It creates the field's parents, with one item in each list.
+// leaves calls f for every leaf field in the type t. f receives the field's path and a setter for that field. The setter takes a
+// value of type t. It also creates the field's parents, with one item in each list.
 func leaves(t reflect.Type, path string, depth int, f func(path string, fill func(reflect.Value))) {
 	switch {
 	case t == reflect.TypeFor[resource.Quantity](), t == reflect.TypeFor[intstr.IntOrString](), t == reflect.TypeFor[metav1.Time](),
@@ -357,7 +357,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 						fill(v.Elem())
 						e, ok := reflect.TypeAssert[*corev1.Endpoints](v) //nolint:staticcheck // deprecated, but manifests use it
 						if ok && len(e.Subsets) > 0 {
-							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are lost without an address
+							// Add an address, because decoding drops the ports of a subset that has no addresses.
+							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{})
 						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
 						d.reportUnsupported(v.Interface(), c.fields())
@@ -370,8 +371,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 							return
 						}
 					}
-					// Setting a field also creates its parent structs. Compare with an object that has only those parents, to see
-					// the effect of the field alone.
+					// The field must affect the result. Compare with an object that has the same parent structs, but a zero value
+					// in this field.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
 					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped silently", path)
@@ -388,7 +389,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 	}
 }
 
-// convertWithZeroLeaf is like convert(fill), but resets the field that fill sets. The field's parent structs remain.
+// convertWithZeroLeaf converts an object whose tested field is zero. It calls fill first, so that the field's parent structs exist.
 func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
@@ -462,7 +463,7 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
 		old.Spec.Volumes, pod.Spec.Volumes = withValidFileKinds(old.Spec.Volumes), withValidFileKinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
-		if len(found) == 0 { // some fields may be set but not cleared, so try the reverse update
+		if len(found) == 0 { // for some fields, only clearing is forbidden, so try the reverse update
 			found = spec.ValidatePodUpdate(&pod, &old)
 		}
 		if len(found) != 1 || PodForm.fields()[keys.ReplaceAllString(found[0].Path, "")] == 0 {

@@ -98,7 +98,8 @@ func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	}
 }
 
-// objectIf returns the Mapper of a nested object, or nil if the object is absent. When encoding, pass true to create the object.
+// objectIf returns the Mapper of a nested object, or nil if the object is absent. During encoding, it first adds the object if
+// create is true.
 func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	if create {
 		m.emit(JSON{name: JSON{}})
@@ -129,8 +130,8 @@ func (m *Mapper) Ignore(names string) {
 	}
 }
 
-// emit adds fields to the JSON that is being encoded, but does not overwrite fields that are already set. It does nothing when
-// decoding. Mapper.Field omits zero values, so call emit after it if a field must always appear in the output.
+// emit adds fields to the JSON output, unless they are already set. It does nothing when decoding. To output a field even if its
+// value is zero, call Mapper.Field and then emit.
 func (m *Mapper) emit(fields JSON) {
 	if !m.encoding() {
 		return

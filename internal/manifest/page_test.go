@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// page is the document that lists the supported fields. Everything in it after the line in mark is generated.
+// These constants name the document that lists the supported fields, and the line at which its generated part begins.
 const (
 	page = "../../docs/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
@@ -55,7 +55,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below returns the rows that describe the field at path and its nested fields. It removes the prefix path from each row's path.
+// below returns the table rows for one field and its nested fields. In the result, paths are relative to that field.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -153,8 +153,10 @@ func TestDocsListEveryField(t *testing.T) {
 	}
 }
 
-// supportOf returns the support level of the leaf field at path. A field that is not in the table is unsupported, unless a parent
-// is supported or ignored as a whole. The boolean is false if the table wrongly says that the leaf has nested fields.
+// supportOf looks up whether muster supports the manifest field at path, which must have no subfields. If a parent field is
+// marked as supported or ignored, its subfields inherit that. Other unlisted fields are unsupported.
+//
+// The second result is false if the table wrongly says that the field has subfields.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := table[at]; {

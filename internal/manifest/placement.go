@@ -77,7 +77,8 @@ func mapPodTerm(m *Mapper, t *spec.PodTerm) {
 	} else if t.AllNamespaces {
 		m.emit(JSON{"namespaceSelector": JSON{}})
 	}
-	// Namespaces have no labels in muster. Ignoring the selector would select the wrong pods, so this is always an error.
+	// muster supports only an empty namespaceSelector, because its namespaces have no labels. Any other selector is always an
+	// error: if it were ignored, the wrong pods would match.
 	if len(namespaces.MatchLabels)+len(namespaces.MatchExpressions) > 0 {
 		m.fail("namespaceSelector", spec.NotBuilt, nil, "only an empty selector, which selects all namespaces, is supported")
 	}

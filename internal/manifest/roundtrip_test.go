@@ -162,7 +162,7 @@ func restrictValue(t *rapid.T, value any) {
 	}
 }
 
-// keepOne picks one of the pointers at random, and zeroes the variables that the others point to.
+// keepOne takes pointers to variables. It keeps one variable, chosen at random, and sets the others to zero.
 func keepOne(t *rapid.T, pointers ...any) {
 	keep := rapid.IntRange(0, len(pointers)-1).Draw(t, "alternative")
 	for i, p := range pointers {

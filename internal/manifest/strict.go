@@ -239,7 +239,7 @@ func closestName(name string, known []string) string {
 		}
 		n := editDistance(strings.ToLower(name), strings.ToLower(k))
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
-			n = min(n, 1) // a prefix counts as one typo
+			n = min(n, 1) // a shortened name counts as one typo, even if many letters are missing
 		}
 		if n < threshold && n < len(k) {
 			best, threshold = k, n

@@ -71,7 +71,7 @@ func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	return true
 }
 
-// port maps a port number or a port name.
+// port encodes or decodes a manifest field that contains a port number or a port name.
 func (m *Mapper) port(name string, p *spec.PortRef) {
 	v := intstr.FromInt32(p.Number)
 	if p.Name != "" {
@@ -82,7 +82,7 @@ func (m *Mapper) port(name string, p *spec.PortRef) {
 	}
 }
 
-// intOrPercent maps an optional value such as 3 or "25%".
+// intOrPercent encodes or decodes an optional manifest field with a value such as 3 or "25%".
 func (m *Mapper) intOrPercent(name string, p **spec.IntOrPercent) {
 	var v *intstr.IntOrString
 	if *p != nil {

@@ -56,8 +56,8 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	}
 }
 
-// mapFiles maps a volume that provides files, such as a configMap volume. Only a projected volume has a "sources" list in the
-// manifest. Any other volume is mapped to exactly one item of f.Sources.
+// mapFiles converts between f and a volume in a manifest, such as a configMap volume. A projected volume has a list of sources.
+// For any other volume, f.Sources has exactly one item.
 func mapFiles(m *Mapper, f *spec.Files) {
 	if m.Field("defaultMode", &f.DefaultMode) && f.DefaultMode == 0 {
 		m.fail("defaultMode", spec.NotBuilt, 0, "a mode of 0, which makes the files unreadable")

@@ -19,8 +19,8 @@ func yamlToJSON(doc []byte) ([]byte, error) {
 	if err == nil || !mergeKey.Match(doc) {
 		return j, err
 	}
-	// Kubernetes' parser reports a duplicate if a mapping overrides a key from "<<". Expand each "<<" with another parser, then
-	// try again.
+	// Kubernetes' YAML parser reports a duplicate key if a mapping overrides a key that it inherits through "<<". Use another
+	// parser to replace each "<<" with the inherited keys, then try again.
 	var root yamlv3.Node
 	if yamlv3.Unmarshal(doc, &root) != nil || len(root.Content) == 0 {
 		return nil, err

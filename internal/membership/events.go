@@ -70,7 +70,7 @@ func (m *Membership) next() (Change, bool) {
 }
 
 const (
-	// conflictExpiry is how long memberlist must stop reporting a name conflict before the conflict counts as resolved.
+	// conflictExpiry is how long a name conflict is remembered after memberlist last reported it.
 	conflictExpiry = 2 * maxRejoin
 	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are normal after a restart at a
 	// new address.

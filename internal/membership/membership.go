@@ -54,7 +54,7 @@ var ErrNotMember = errors.New("not a live member")
 // State is a member's liveness according to gossip.
 type State string
 
-// The states.
+// The states of a gossip member.
 const (
 	Alive State = "alive"
 	Dead  State = "dead"
@@ -65,7 +65,7 @@ const (
 // Role distinguishes agents from coordinators.
 type Role string
 
-// The roles.
+// These are the roles that a cluster member can have.
 const (
 	Agent       Role = "agent"
 	Coordinator Role = "coordinator"
@@ -139,7 +139,7 @@ type Membership struct {
 	// pending lists the members whose changes have not been passed to Deps.Changed yet, oldest first. Each member appears at most once.
 	pending  []string
 	conflict nameConflict
-	wake     chan struct{} // signals an addition to pending; has capacity 1
+	wake     chan struct{} // signaled when m.pending grows; has capacity 1
 	rejoin   chan struct{} // Rejoin signals this channel, which has capacity 1
 }
 
@@ -279,10 +279,10 @@ func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the cluster through the seeds, at startup and whenever no seed is alive.
+// keepJoined joins the cluster through the seed addresses, at startup and whenever no seed is alive.
 //
-// After a successful join, it repeats the join for about 30 s, with backoff. The reason is that this member may have restarted at
-// a new address. Peers reject the new address until they have declared the old address dead.
+// This member may have restarted at a new address. Peers reject that address until they have declared the old one dead. So
+// keepJoined repeats even a successful join for about 30 s, with backoff.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause, saw := minRejoin, false
 	for {
@@ -314,7 +314,7 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	}
 }
 
-// seeds returns the configured seeds without this member's address.
+// seeds returns the addresses through which this member can join the cluster. It omits the member's own address.
 func (m *Membership) seeds() []string {
 	if m.cfg.Seeds == nil {
 		return nil
@@ -322,7 +322,7 @@ func (m *Membership) seeds() []string {
 	return slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
 }
 
-// hasLiveSeed reports whether any seed is alive. It also returns true if there are no seeds.
+// hasLiveSeed reports whether a live member has one of the given addresses. It also returns true if the list is empty.
 func (m *Membership) hasLiveSeed(seeds []string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -44,7 +44,7 @@ type member struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	// Let memberlist's last pings time out before the test ends. After that, the fake clock stops, and they would wait forever.
+	// Let memberlist's last pings time out. The fake clock stops when the test ends, so pending pings would wait forever.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
 	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
@@ -526,7 +526,7 @@ func TestRequestsAreResentAndDeduplicated(t *testing.T) {
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || !s.Agent {
 			t.Errorf("sees %+v, %v", s, err)
 		}
-		// Checking a dead member takes longer than resendInterval, so the witness receives duplicates.
+		// Checking a dead member takes longer than resendInterval, so the witness receives the same request several times.
 		ms[4].crash()
 		asked := c.asked.Load()
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || s.Agent {

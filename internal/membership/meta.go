@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is the metadata that a member publishes. Its encoding is limited to 512 bytes.
+// Meta is the metadata that an agent or coordinator publishes through gossip. Its encoding is limited to 512 bytes.
 type Meta struct {
 	Role Role `json:"r"`
 	// BootID is the kernel's boot ID.

@@ -30,11 +30,11 @@ const (
 	maxStreamBytes = 12 << 20
 	// streamCost is the number of bytes that each connection counts toward maxStreamBytes, in addition to its data.
 	streamCost = 16 << 10
-	// An incoming TCP connection carries the sender's member list. It may deliver streamBase bytes, plus streamPerMember bytes
-	// for each known member.
+	// An incoming TCP connection carries the sender's member list. Its data is limited to streamBase bytes, plus streamPerMember
+	// bytes for each member that the receiver knows.
 	//
-	// A new member knows few members, but can still join a large cluster. It opens the connection itself, and outgoing
-	// connections have no limit.
+	// This limit does not keep a new member from joining a large cluster. The new member receives the list over an outgoing
+	// connection, which has no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond

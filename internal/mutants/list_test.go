@@ -104,7 +104,7 @@ var mutants = []mutant{
 	{"13", "agent/metrics.go", "if r == spec.ResultSuccess {\n\t\ts.took", "if true {\n\t\ts.took"},
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
 	{"13.1", "agent/metrics.go", `if *at = gone.next; first == nil {`, `if first == nil {`},
-	// The coordinator's fencing rules. They are described in docs/failover.md and have no numbers.
+	// The coordinator's fencing rules, from docs/failover.md. These entries use "fence" in place of a rule number.
 	{"fence", "coordinator/witnesses.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
 	{
 		"fence", "coordinator/dispatch/session.go", "\t\tack, err := d.deps.Leases.Renew(",

@@ -17,7 +17,7 @@ import (
 type mutant struct {
 	// rule is the number of the violated rule in docs/probes.md. It is "fence" for a fault in the fencing logic.
 	rule string
-	// The fault is a text substitution in a file. The original text must occur exactly once in that file.
+	// The test injects the fault by replacing text in a source file. The original text must occur exactly once in that file.
 	file, original, replacement string
 }
 
@@ -43,7 +43,7 @@ func TestEveryMutantIsDetected(t *testing.T) {
 		t.Skip("builds the tests of a faulty package for each fault: make mutants")
 	}
 	rulesBroken := map[string]bool{}
-	// Build and test two mutants at a time.
+	// Build and test two faulty versions of the code at a time.
 	slots := make(chan struct{}, 2)
 	var wg sync.WaitGroup
 	began := time.Now()

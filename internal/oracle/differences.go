@@ -112,12 +112,14 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 		switch {
 		case f.Path == "" && f.Kind == spec.TooLong, strings.HasSuffix(f.text, `Unsupported value: "": supported values: "HTTP1", "HTTP2"`),
 			strings.HasSuffix(f.text, `Unsupported value: "": supported values: "Plaintext", "TLS"`):
-			return true // muster truncates long error lists, and treats an empty string as unset
+			// Unlike Kubernetes, muster ends a long error list with a TooLong error. It also treats an empty enum value as
+			// unset.
+			return true
 		case f.Kind == spec.NotFound, f.Kind == spec.Duplicate && volume.MatchString(f.Path):
 			// If a volume is invalid, Kubernetes also reports references to that volume as not found.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
-			// Kubernetes copies the limit into a missing request. An invalid limit therefore causes a second error, for the request.
+			// In Kubernetes, a resource request defaults to the limit. An invalid limit therefore also causes an error for the request.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
 			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):

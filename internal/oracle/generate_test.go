@@ -30,8 +30,8 @@ var numbers = func() (all [1000]int) {
 	return all
 }()
 
-// pick returns a random element of right, which has valid values. With a probability of t.flaws/1000, it uses odd instead, whose
-// values may be invalid.
+// pick returns a random value from the first slice, whose values are valid. With a probability of t.flaws/1000, it uses the
+// second slice, whose values may be invalid.
 func pick[V any](t draw, right, odd []V) V {
 	if len(odd) > 0 && t.upTo(1000) < t.flaws {
 		return rapid.SampledFrom(odd).Draw(t.T, "")
@@ -85,7 +85,7 @@ func (t draw) pod() *corev1.Pod {
 	return p
 }
 
-// repair removes conflicts between fields. As a result, a pod is usually valid if each of its values is valid.
+// repair changes fields that conflict with each other, so that a randomly generated pod is usually valid.
 func repair(s *corev1.PodSpec) {
 	if s.HostPID {
 		s.ShareProcessNamespace = nil

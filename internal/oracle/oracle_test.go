@@ -60,7 +60,7 @@ func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
 	rare := slices.MinFunc(slices.Sorted(maps.Keys(counts)), func(a, b string) int { return counts[a] - counts[b] })
 	t.Logf("%d pods, %d of them invalid, %d fields; the rarest, %s, in %d", pods, invalid, len(counts), rare, counts[rare])
 	if pods < 1000 {
-		return // too few pods to check how often each field is set
+		return // the percentage checks below need a larger sample
 	}
 	if invalid*10 < pods*3 {
 		t.Errorf("%d of %d pods are invalid, want 30 in a hundred", invalid, pods)

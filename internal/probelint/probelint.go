@@ -32,7 +32,7 @@ type Warning struct {
 // String formats the warning as one line.
 func (f Warning) String() string { return f.Path + ": " + f.Message + " (" + f.Rule + "): " + f.Fix }
 
-// The thresholds of the rules.
+// The thresholds at which a probe gets a warning.
 const (
 	// A container probably needs a startup probe if its liveness probe has an initial delay above longDelay, or a failure
 	// threshold of at least manyFailures.
@@ -52,8 +52,8 @@ type Measured struct {
 	LimitShare float64
 }
 
-// Pod checks all probes of s and returns the warnings. Their field paths start with the argument at, such as "spec". If measured
-// is not nil, it provides observations of a probe in a running pod.
+// Pod checks all probes of s and returns the warnings. The first argument is the field path of s, such as "spec". The optional
+// function measured returns the measurements of a probe in a running pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -96,7 +96,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // allow 1 s for both: Kubernetes has no shorter timeout
+		// The timeout may equal a period of up to 1 s, because Kubernetes allows no shorter timeout.
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second {
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The reasons that more than one component uses.
+// These reasons for gRPC errors are used by more than one component.
 const (
 	NotFound        = "NOT_FOUND"
 	Internal        = "INTERNAL"
@@ -42,7 +42,7 @@ const (
 	ImageInUse    = "IMAGE_IN_USE"
 )
 
-// Domain is the ErrorInfo domain of muster's reasons.
+// Domain is the value of ErrorInfo.Domain in muster's gRPC errors.
 const Domain = "muster.dev"
 
 // Of returns the reason in err's gRPC status, or "" if there is none.

@@ -34,9 +34,8 @@ func capabilitySet(names []string) (set CapabilitySet) {
 	return set
 }
 
-// EffectiveCapabilities returns a container's capability bounding set. The set starts as DefaultCapabilities and is changed in
-// three steps. First, the wildcard ALL is applied. Second, individual capabilities are added. Third, individual capabilities are
-// dropped.
+// EffectiveCapabilities returns a container's capability bounding set. It starts with DefaultCapabilities, and first handles the
+// wildcard "ALL" in both lists. It then applies the rest of the add list, and finally the rest of the drop list.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	set := capabilitySet(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {

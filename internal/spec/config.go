@@ -197,13 +197,13 @@ type KeyRef struct {
 
 // ResourceRef refers to a container's resource request or limit.
 type ResourceRef struct {
-	// Container is the container's name. It is required in a volume. In an environment variable, it defaults to the container
-	// that declares the variable.
+	// Container is the container's name. A downward API volume must set it. For an environment variable, the default is the
+	// container that declares the variable.
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is Kubernetes' divisor multiplied by 1000. Zero means a divisor of 1. The request or limit is divided by the
-	// divisor and rounded up.
+	// DivisorMilli is the divisor of a Kubernetes resourceFieldRef, in thousandths. If it is zero, the divisor is 1. The result
+	// of the division is rounded up.
 	DivisorMilli int64
 }
 
@@ -226,7 +226,7 @@ const (
 	FilesProjected   = "projected"
 )
 
-// DefaultFileMode is the default mode of the files in a Files volume.
+// DefaultFileMode is the default mode of the files in a configMap, secret, downwardAPI or projected volume.
 const DefaultFileMode = 0o644
 
 // Files is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically when a source changes.
@@ -246,7 +246,7 @@ type FileSource struct {
 	Kind string
 	// Name is the name of the ConfigMap or Secret.
 	Name string
-	// Optional allows the object, or a key listed in Items, to be missing.
+	// Optional allows the ConfigMap or Secret to be missing. Keys listed in Items may then be missing too.
 	Optional bool
 	// Items lists up to 1,000 files to create. For a ConfigMap or Secret, an empty list means one file per key. For the downward
 	// API, it means no files.
@@ -298,7 +298,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if checkSubdomain(name) == "" { // Kubernetes allows invalid names in this field; skip them
+		if checkSubdomain(name) == "" { // use only valid names; Kubernetes also accepts invalid ones here
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}

@@ -97,8 +97,9 @@ func defaultProbe(p *Probe) {
 	}
 }
 
-// applyOverrides applies AnnotationProbeOverride, which exists because the probe fields of a manifest accept only whole seconds.
-// An example value is "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
+// applyOverrides sets the probe timings from AnnotationProbeOverride. Unlike the probe fields of a manifest, this annotation
+// accepts fractions of a second. An example value is "web.liveness: period=200ms timeout=100ms; web.readiness:
+// initialDelay=50ms".
 func applyOverrides(path string, annotations map[string]string, s *PodSpec) []FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {

@@ -22,7 +22,7 @@ const (
 	PullNever PullPolicy = "Never"
 )
 
-// The default path and the policies of a termination message.
+// The default of terminationMessagePath, and the values of terminationMessagePolicy.
 const (
 	DefaultTerminationMessagePath    = "/dev/termination-log"
 	TerminationMessageFile           = "File"

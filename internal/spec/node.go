@@ -94,8 +94,8 @@ const MaxStandbyImages = MaxNodeImages / 2
 type StandbyImage struct {
 	// Name is the full image reference, as returned by NormalizeImage.
 	Name string
-	// ImageID is the ID of the image that the pod uses on its current node. It is set only for the pull policy Always, where the
-	// tag in Name may come to point to another image.
+	// ImageID is the ID of the image that the pod uses on its current node. It is set only for the pull policy Always, because a
+	// later pull of the same tag may return a different image.
 	ImageID string
 	// PullSecrets are the image pull secrets of the pod that needs the image.
 	PullSecrets []ConfigKey

@@ -218,7 +218,8 @@ type SpreadConstraint struct {
 	// NodeTaintsPolicy applies to nodes whose taints the pod does not tolerate. The default is Ignore, which includes them in the
 	// skew calculation.
 	NodeTaintsPolicy NodePolicy
-	// MatchLabelKeys restricts the count to pods that have the same values for these labels as the pod being placed.
+	// MatchLabelKeys lists label keys. The skew calculation counts only pods that have the same values for these keys as the pod
+	// being placed.
 	MatchLabelKeys []string
 }
 
@@ -234,7 +235,7 @@ const (
 // NodePolicy defines whether a SpreadConstraint counts the nodes on which the pod cannot run. See SpreadConstraint for the defaults.
 type NodePolicy string
 
-// PolicyHonor excludes the nodes on which the pod cannot run, and PolicyIgnore includes them.
+// With PolicyHonor, a SpreadConstraint counts only the nodes on which the pod can run. With PolicyIgnore, it also counts the others.
 const (
 	PolicyHonor  NodePolicy = "Honor"
 	PolicyIgnore NodePolicy = "Ignore"

@@ -68,8 +68,8 @@ type PodSpec struct {
 
 // PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
 type PodSecurity struct {
-	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If an ID is nil, it comes from the image. Host
-	// programs use the node's default.
+	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If an ID is nil, it comes from the image. A
+	// container that runs a program of the host has no image, and uses the node's default.
 	RunAsUser, RunAsGroup *int64
 	// RunAsNonRoot refuses to start a container as user 0.
 	RunAsNonRoot bool
@@ -109,7 +109,7 @@ const (
 	RestartNever     RestartPolicy = "Never"
 )
 
-// Container describes one main process of a pod, together with its child processes.
+// Container describes one container of a pod: a main process and its child processes.
 type Container struct {
 	// Name is a DNS-1123 label, unique in the pod.
 	Name string

@@ -212,7 +212,7 @@ type Attempt struct {
 	Lag time.Duration
 	// Instance is the container instance's id.
 	Instance string
-	// Output is at most 1 KiB.
+	// Output is the attempt's output or error message, limited to 1 KiB.
 	Output string
 }
 

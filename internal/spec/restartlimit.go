@@ -111,7 +111,7 @@ type RestartPermit struct {
 type RestartReport struct {
 	UID   string
 	Epoch int64
-	// Version and Allowed echo the latest RestartPermit that the agent has applied.
+	// Version and Allowed are copied from the latest RestartPermit that the agent has applied.
 	Version uint64
 	Allowed bool
 	// Deferred means that the liveness probe has failed and the restart is waiting for permission.
@@ -120,7 +120,7 @@ type RestartReport struct {
 	Restarted bool
 	// Ago is the time since a liveness failure last restarted the pod.
 	Ago time.Duration
-	// Live means that the liveness probe has succeeded since it last restarted the pod.
+	// Live means that the liveness probe has succeeded since a liveness failure last restarted the pod.
 	Live bool
 }
 

@@ -121,7 +121,7 @@ type DeploymentRevision struct {
 	Deployment string
 	// Revision starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
 	Revision int64
-	// Hash is the TemplateHash computed when the revision was created. The revision's pods have it as a label.
+	// Hash is the TemplateHash, computed when this record was created. Pods of this template have the hash as a label.
 	Hash       string
 	Template   PodTemplate
 	CreateTime time.Time

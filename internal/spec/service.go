@@ -276,7 +276,7 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		if why := checkSubdomain(x.Node); x.Node != "" && why != "" {
 			c.add(at+".nodeName", Invalid, x.Node, why)
 		}
-		if ports != previous { // all addresses in a subset have the same ports, so check the ports only once
+		if ports != previous { // check the ports once per EndpointSubset, because its addresses share them
 			c.endpointPorts(ports, x.Ports)
 		}
 		previous = ports

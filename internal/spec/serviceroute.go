@@ -36,7 +36,7 @@ type ServiceRoute struct {
 	Affinity time.Duration
 	// InternalLocal makes a node send traffic for the cluster IP only to its own endpoints.
 	InternalLocal bool
-	// ExternalLocal makes a node send traffic for a node port only to its own endpoints.
+	// ExternalLocal makes each node send NodePort traffic only to the endpoints on that node.
 	ExternalLocal bool
 }
 
@@ -48,7 +48,7 @@ type RoutePort struct {
 	Protocol string
 	// Port is the port number at the cluster IP.
 	Port int32
-	// NodePort is the port number at every node's address, or 0 if there is no node port.
+	// NodePort is the port that is opened on every node, or 0 if there is none.
 	NodePort int32
 	// DirectPort is the port for clients that connect to pods directly. Proxies must use Endpoint.TargetPort instead, because the
 	// port may differ between pods.

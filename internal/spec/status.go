@@ -72,7 +72,7 @@ func (s *PodStatus) Ready() bool {
 	return c != nil && c.Status == ConditionTrue
 }
 
-// The condition types of pods, and the statuses of a condition. Nodes also use ConditionReady.
+// The types and status values of pod conditions. Nodes also use ConditionReady.
 const (
 	ConditionPodScheduled                    = "PodScheduled"
 	ConditionPodReadyToStart                 = "PodReadyToStartContainers"

@@ -94,7 +94,8 @@ func (d *changes) add(path string) {
 	}
 }
 
-// files compares two Files volumes. They need special handling, because their Kubernetes field paths depend on Files.Kind.
+// files compares two versions of a configMap, secret, downwardAPI or projected volume. These kinds share one Go type, but have
+// different field paths in Kubernetes.
 func (d *changes) files(at string, old, f *Files) {
 	if old.Kind != f.Kind {
 		d.add(at + "." + f.Kind)

@@ -36,7 +36,7 @@ type ProbeLateness struct {
 	Started int64
 	// Late counts the attempts whose start was delayed by more than 500 ms and by more than a tenth of the probe's period.
 	Late int64
-	// Max is the longest delay of an attempt's start.
+	// Max is the longest delay between the scheduled and the actual start of a probe attempt.
 	Max time.Duration
 	// Overloaded means that the agent cannot keep up with its probes.
 	Overloaded bool

@@ -126,7 +126,7 @@ func (c *checker) syntax(at, value string, check func(string) string) {
 	}
 }
 
-// requiredSyntax is like syntax, but reports an empty value as missing.
+// requiredSyntax records an error if the value is empty, or if the given function rejects the value.
 func (c *checker) requiredSyntax(at, value string, check func(string) string) {
 	if value == "" {
 		c.add(at, Required, nil, "")
@@ -465,8 +465,8 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 }
 
-// fieldPath validates the downward API path p. It must be in the list "supported", or refer to a single label or annotation. The
-// list "others" has paths that are valid only in other fields. They get a NotSupported error instead of an Invalid one.
+// fieldPath validates the downward API path p. A valid path is listed in "supported", or selects a single label or annotation.
+// For a path that is listed in "others", the error is NotSupported instead of Invalid.
 func (c *checker) fieldPath(at, p string, supported, others []string) {
 	if slices.Contains(supported, p) {
 		return
@@ -512,7 +512,7 @@ func (c *checker) port(at string, p *Port, names map[string]bool) {
 	}
 }
 
-// hostPorts checks a pod's host ports for conflicts. Each init container is checked separately, because it runs at a different time.
+// hostPorts checks a pod's host ports for conflicts. An init container may use the same host port as another container.
 func (c *checker) hostPorts(at string, s *PodSpec) {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	s.eachContainer(at, func(path string, k *Container) {
@@ -663,8 +663,8 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	}
 }
 
-// handlerCounter helps to check that only one handler is set. Call the returned function for each non-nil handler. Every call
-// increments *n. The first call returns true, and later calls record an error and return false.
+// handlerCounter returns a function that counts the handlers of a probe or hook in *n. Call that function for each handler that
+// is set. The first call returns true. Later calls record an error and return false, because only one handler is allowed.
 func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++

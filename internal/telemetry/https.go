@@ -100,8 +100,8 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	})
 }
 
-// trackScraper records the expiry time of the client's certificate. Prometheus can then raise an alert before its own certificate
-// expires.
+// trackScraper records when the scraper's client certificate expires. The time is exported as a metric, so that an alert can fire
+// before the expiry.
 func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		expiry := int64(0)

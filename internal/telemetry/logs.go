@@ -41,8 +41,8 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
 }
 
-// textValues is a handler that converts values of custom types to strings, as slog.TextHandler does. Without it, OpenTelemetry
-// would export custom string and integer types as "unhandled", and ignore the String methods of pointers.
+// textValues is a handler that converts values of custom types to strings, as slog.TextHandler does. OpenTelemetry can't do this
+// itself. It marks custom string and integer types as "unhandled", and does not call String on pointers.
 type textValues struct{ slog.Handler }
 
 func (h textValues) Handle(ctx context.Context, r slog.Record) error {

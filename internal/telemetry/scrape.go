@@ -15,9 +15,9 @@ import (
 // maxScrapes limits the concurrent requests of one handler.
 const maxScrapes = 8
 
-// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. For many
-// histograms, it is several times faster than a prometheus.Collector, which validates and escapes the labels again for every
-// bucket.
+// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. With a large
+// number of histograms, it is several times faster than a prometheus.Collector. A Collector validates and escapes the labels
+// again for every bucket.
 type Text func(w io.Writer, openMetrics bool)
 
 // Handler serves only the metrics of t.
@@ -41,7 +41,7 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 		format := expfmt.NegotiateAccept(r.Header, expfmt.DefaultOpenMetricsAcceptedFormats()...)
 		openMetrics := format.FormatType() == expfmt.TypeOpenMetrics
 		if text != nil && !openMetrics {
-			format = expfmt.NewFormat(expfmt.TypeTextPlain) // a Text function cannot write protobuf
+			format = expfmt.NewFormat(expfmt.TypeTextPlain) // the text() callback does not support the protobuf format
 		}
 		w.Header().Set("Content-Type", string(format))
 		out := bufio.NewWriter(w) // writes fail only if the client has disconnected

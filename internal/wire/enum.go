@@ -41,8 +41,8 @@ var (
 	encodeNodePolicy, decodeNodePolicy   = enum[musterv1.NodePolicy](optional, spec.PolicyHonor, spec.PolicyIgnore)
 )
 
-// These constants tell the function enum how to decode the protobuf value UNSPECIFIED. In a required enum, it is an error. In an
-// optional enum, it becomes the zero value, which package spec later defaults or rejects.
+// An enum is either optional or required. Decoding UNSPECIFIED fails for a required enum. For an optional enum, the result is the
+// zero value, which package spec later defaults or rejects.
 const optional, required = true, false
 
 type protoEnum interface {
@@ -50,7 +50,7 @@ type protoEnum interface {
 	protoreflect.Enum
 }
 
-// enum returns two functions that convert values[i] to the protobuf number i+1 and back. A value that is not in the list is
+// enum returns an encoder and a decoder for a protobuf enum. values[i] corresponds to the enum number i+1. Any other value is
 // encoded as UNSPECIFIED.
 func enum[E protoEnum, T comparable](allowUnspecified bool, values ...T) (func(T) E, func(p *parser, e E) T) {
 	toProto := func(v T) E { return E(slices.Index(values, v) + 1) }

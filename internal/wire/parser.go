@@ -23,8 +23,7 @@ func (p *parser) reject(value any, err error) {
 	}
 }
 
-// err returns the recorded error, or nil if the input was valid. The error starts with the field path of the invalid value within
-// the given message.
+// err returns the recorded error, or nil if the input was valid. The error starts with the path of the invalid field, relative to root.
 func (p *parser) err(root proto.Message) error {
 	if p.invalid == nil {
 		return nil
@@ -73,7 +72,7 @@ func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) 
 	return v, p.err(pb)
 }
 
-// parseWith turns a method of the generated decoder into a FromProto function.
+// parseWith wraps a generated conversion function, so that it has the signature of this package's FromProto functions.
 func parseWith[M proto.Message, T any](convert func(*parser, M) T) func(M) (T, error) {
 	return func(pb M) (T, error) { return parse(pb, convert) }
 }

@@ -43,8 +43,8 @@ type HandleAttempt struct {
 	Attempt spec.Attempt
 }
 
-// HandleState is the state of a probe. Handle is the number that identifies the probe within an agent's session. The state's ID,
-// Pod, Handler and Period are not sent, because the coordinator looks them up by Handle.
+// HandleState is a probe's state together with its handle, a number that identifies the probe within an agent's session. The ID,
+// Pod, Handler and Period fields of State are not sent, because the coordinator already knows them.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState
@@ -58,7 +58,7 @@ type Results struct {
 	Dropped uint64
 }
 
-// micros converts d to microseconds, clamped to [0, MaxUint32-1]. The upper bound prevents an overflow in plusOne.
+// micros converts d to microseconds, clamped to [0, MaxUint32-1]. Callers can therefore add 1 without overflow.
 func micros(d time.Duration) uint32 {
 	return uint32(min(max(d.Microseconds(), 0), math.MaxUint32-1))
 }
@@ -78,11 +78,11 @@ func minusOne(v uint32) time.Duration {
 	return time.Duration(v-1) * time.Microsecond
 }
 
-// ResultsToProto encodes a batch. The attempts are encoded in columns, with one list per field. Their Output and Instance fields
-// are not sent.
+// ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one list per field. Their Output and
+// Instance fields are not sent.
 //
-// An attempt may appear in both Results and Changes. The receiver detects the duplicate by comparing start times. To keep the
-// times equal, both lists truncate them to microseconds.
+// An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its start time, so start times are
+// truncated to microseconds in both lists.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	pb := &agentv1.ResultBatch{Dropped: r.Dropped}
 	if n := len(r.Results); n > 0 {

@@ -40,7 +40,7 @@ func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, e
 	return all, nil
 }
 
-// RestartReportsToProto converts an agent's reports to the restart limiter.
+// RestartReportsToProto converts the reports that an agent sends to the restart limiter.
 func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range reports {

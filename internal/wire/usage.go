@@ -38,15 +38,16 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of a container. An agent's session numbers only probes, not containers. Handle is therefore
-// the number reserved for the container's liveness probe, even if it has no such probe.
+// HandleUsage is the resource usage of the container that Handle identifies. In an agent's session, probes have numeric IDs, but
+// containers do not. Handle is therefore the ID of the container's liveness probe. This ID exists even if the container has no
+// liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's usage. age is the time since the measurement. u.Containers is ignored; the argument
-// containers is encoded instead, as one list per field.
+// UsageBatchToProto encodes a node's resource usage. age is the time since the measurement. The usage of the containers comes
+// from the last argument, not from u.Containers.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{

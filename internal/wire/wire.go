@@ -120,7 +120,7 @@ func NodeLeaseToProto(v *spec.NodeLease) *musterv1.NodeLease { return enc.nodeLe
 // NodeInfoToProto converts the information that an agent reports about its node.
 func NodeInfoToProto(v *spec.NodeInfo) *musterv1.NodeFacts { return enc.nodeInfo(v) }
 
-// NodeInfoFromProto is the inverse of NodeInfoToProto. It rejects lists of images that exceed their limits.
+// NodeInfoFromProto is the inverse of NodeInfoToProto. It returns an error if pb lists too many images.
 func NodeInfoFromProto(pb *musterv1.NodeFacts) (*spec.NodeInfo, error) {
 	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
 		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)

@@ -96,7 +96,7 @@ func TestEveryRecordRoundTrips(t *testing.T) {
 	}
 }
 
-// fakeSealer is a Sealer that checks the path but does not encrypt.
+// fakeSealer only pretends to encrypt Secrets. Open still fails unless it gets the same path as Seal.
 type fakeSealer struct{}
 
 func (fakeSealer) Seal(path string, plain []byte) ([]byte, string, error) {
@@ -270,7 +270,7 @@ func TestResultBatchRoundTrips(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "changes") {
 			s := spectest.Draw[spec.ProbeState](t)
-			// These fields are not sent, because the receiver looks them up by the probe's handle.
+			// These fields are not sent. The receiver looks them up by Handle, the number that identifies the probe.
 			s.ID, s.Pod, s.Handler, s.Period = spec.ProbeID{}, spec.ObjectName{}, "", 0
 			if s.Last != nil {
 				s.Last.Start = s.Last.Start.Truncate(time.Microsecond)

@@ -13,8 +13,8 @@ import (
 // initArg is the argument that runs a test binary as a host's init process.
 const initArg = "muster-test-host"
 
-// The test binary also serves as PID 1 of each simulated host. Handle that case before main, so that test packages need no
-// TestMain for it. Otherwise PID 1 would run the tests again and create hosts recursively.
+// The test binary also runs as PID 1 of each simulated host. There it must not run the tests, which would create hosts
+// recursively. Checking for this in init means that test packages need no TestMain.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
 		os.Exit(hosts.Init(os.Args[2]))

@@ -41,8 +41,8 @@ func init() {
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 
-// Draw returns a random T. Its slices and maps are nil or have up to two elements. Its times are in UTC. A duration is negative
-// only to mark a field as unset.
+// Draw returns a random T. Its slices and maps are nil or have up to two elements. Its times are in UTC. Its durations are not
+// negative, except in fields where a negative value means "unset".
 func Draw[T any](t *rapid.T) *T {
 	v := new(T)
 	fill(t, reflect.ValueOf(v).Elem())
