@@ -118,8 +118,8 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// queryCounts asks the child for its current counters. The child must be the server that answers the probes, or a program in
-// loadtest/peers.
+// queryCounts asks the child process for its current counters. Only the probe target server and the programs in loadtest/peers
+// support this request.
 func (p *child) queryCounts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
 		err = p.receive(&counts)
@@ -146,7 +146,7 @@ func (p *child) stop() error {
 	return err
 }
 
-// exitError stops a child that failed unexpectedly and returns the reason. The result is never nil.
+// exitError stops a child process that has failed, and returns the error that explains the failure. It never returns nil.
 func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("no error was reported")) }
 
 // readJob runs in a child process. It decodes the first line of input, which describes the child's job. The returned context is

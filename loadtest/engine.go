@@ -65,7 +65,7 @@ type engineMessage struct {
 	Run    *engineRun `json:",omitempty"`
 }
 
-// Sample contains the measurements of the prober for about one second of a load test.
+// Sample contains the prober's statistics for one interval of a load test. An interval lasts about one second.
 type Sample struct {
 	// At is the end of the sample, in seconds since probing started.
 	At float64 `json:"at_seconds"`
@@ -105,7 +105,7 @@ type engineRun struct {
 
 type quantiles struct{ P50, P99, Max float64 }
 
-// Point is one percentile of the probe attempts' latency and lag, in ms. Lag is how late an attempt started.
+// Point gives the latency and the lag of probe attempts at one percentile, in ms. Lag is how late an attempt started.
 type Point struct {
 	Percentile float64 `json:"percentile"`
 	Latency    float64 `json:"latency_ms"`
@@ -177,8 +177,8 @@ func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
-				// Simulate an agent that has restarted and found its pods running. The prober then spreads the attempts evenly
-				// over the period right away. With new pods, that would take ten periods.
+				// Pretend that the pods were already running when the agent started, so that the probe load is even from the
+				// beginning. With new pods, the load would take ten probe periods to become even.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -350,7 +350,7 @@ func (w *sampler) sample(warmUp bool) error {
 	}
 	w.rec.sample(&s)
 	if s.Seconds < 0.01 {
-		return nil // too short to be meaningful
+		return nil // the sample covers too little time to be meaningful
 	}
 	return w.send(engineMessage{Sample: &s})
 }

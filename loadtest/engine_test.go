@@ -79,8 +79,8 @@ func TestStallCountsAsLagForAllDueAttempts(t *testing.T) {
 		}
 		return time.Millisecond
 	})
-	// Ten attempts become due while the slow attempt runs, and nine of them are missed. One more may be missed while the prober
-	// returns to its original schedule.
+	// One attempt takes 10.5 s. Ten more become due in that time: one runs late, and nine are missed. The prober may miss another
+	// attempt when it returns to its original schedule.
 	if r.Missed < 9 || r.Missed > 10 || r.Attempts < 89 || r.Attempts > 92 {
 		t.Errorf("%d attempts, %d missed; want 90 and 9 or 10", r.Attempts, r.Missed)
 	}

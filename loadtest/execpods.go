@@ -26,7 +26,7 @@ const (
 	containerUID = 65534
 )
 
-// execPods are the real pods in which exec probes run. Each has one container.
+// execPods are the pods that the load test starts for its exec probes. Each has one container.
 type execPods struct {
 	dir       string
 	argv      []string

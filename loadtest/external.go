@@ -93,8 +93,8 @@ type metricsClient struct {
 	url    string
 }
 
-// newMetricsClient returns a client for a coordinator's metrics. It takes the host from target and the port from addresses, which
-// is part of the coordinator's GetStatus response.
+// newMetricsClient returns a client for a coordinator's metrics. The host comes from target.Server. The port comes from the given
+// addresses, which the coordinator reports in GetStatus.
 func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
@@ -248,7 +248,8 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 		return nil
 	})
-	if len(left) == 0 { // an agent that was still connecting may have registered its deleted node again
+	// Look for nodes once more. An agent that was still connecting may have recreated its node after the deletion.
+	if len(left) == 0 {
 		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
 	if len(left) > 0 {

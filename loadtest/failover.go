@@ -29,9 +29,10 @@ var LossKinds = []string{LossKill, LossHang, LossCut}
 type FailoverConfig struct {
 	// Agents is the number of nodes, from MinFailoverAgents to MaxFailoverAgents.
 	Agents int
-	// Pods is the number of fast pods and also of fenced pods, from 1 to MaxFailoverPods. It defaults to the number of agents.
+	// Pods is the number of pods in each of the failover classes "fast" and "fenced", from 1 to MaxFailoverPods. It defaults to
+	// the number of agents.
 	Pods int
-	// Rounds is how often each kind of fault is injected, from 1 to MaxFailoverRounds.
+	// Rounds is the number of times that each kind of fault is injected, from 1 to MaxFailoverRounds.
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
@@ -132,7 +133,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 	return result, failed
 }
 
-// collect reads messages from the child process p until r.Losses has the given number of entries, one per round.
+// collect reads the results of simulated faults from the child process p, until r.Losses has the given length.
 func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
 		var s failoverMessage

@@ -219,7 +219,8 @@ func (f *failover) measure(ctx context.Context) error {
 
 // podSpec returns the spec that all pods of the test share.
 func (f *failover) podSpec() spec.PodSpec {
-	program := f.job.Writer[0] // needs a mount: the program may be in the node's /tmp, which pods cannot see
+	// Mount the program into the pod. It may be in the node's /tmp, which pods cannot see otherwise.
+	program := f.job.Writer[0]
 	return spec.PodSpec{
 		Containers: []spec.Container{{
 			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.journalDir()),
@@ -233,7 +234,8 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods increases the number of fast pods and the number of fenced pods to n each. first is the current number of each.
+// createPods adds pods until the failover classes "fast" and "fenced" have n pods each. The argument first is the number of pods
+// that each class already has.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
@@ -345,8 +347,8 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes are Ready, and the fast and the fenced class each have the given number of Ready pods. It also
-// waits until every pod has written to its journal file.
+// waitReady waits until all nodes are Ready. It also waits for the given number of Ready pods in each of the failover classes
+// "fast" and "fenced". Every pod must have shown that it is running, by writing to its journal file.
 func (f *failover) waitReady(ctx context.Context, pods int) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
@@ -405,8 +407,8 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 	return nodes[r.IntN(len(nodes))]
 }
 
-// speedUpWrites makes the pods of a node write to their journals every fastWriteInterval. The pods keep this interval even if
-// they move to another node. The returned function restores the normal interval.
+// speedUpWrites makes each pod of a node append a line to its journal file every fastWriteInterval. The pods keep this interval
+// even if they move to another node. The returned function restores the normal interval.
 func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -516,7 +518,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
-	// If old pod instances are still running on the restored node, give them time to write to their journals.
+	// Old pod instances may still be running on the restored node. The test detects them by their writes to the journal files, so
+	// give them time to write.
 	if !wake.Sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

@@ -24,8 +24,7 @@ import (
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
-	// fastSuffix is appended to the path of a pod's journal to name a marker file. While that file exists, the pod uses
-	// fastWriteInterval.
+	// A pod uses fastWriteInterval while a marker file exists. The marker's path is the path of the pod's journal file plus fastSuffix.
 	fastSuffix = ".often"
 )
 
@@ -53,7 +52,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	}
 	defer f.Close()
 	for instance := rand.Uint64(); ; {
-		// A small append is atomic, so the journal has the lines of all instances in the order of writing.
+		// All instances of the pod append to this file. Small appends are atomic, so the lines appear in the order of writing.
 		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, monotonic()); err != nil {
 			return err
 		}
@@ -74,7 +73,7 @@ type journalEntry struct {
 	at       time.Duration
 }
 
-// overlapDetector uses a pod's journal entries to find instances that ran concurrently.
+// overlapDetector finds instances of a pod that ran concurrently. It examines the lines that they appended to their shared journal file.
 type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
@@ -83,8 +82,8 @@ type overlapDetector struct {
 	began []journalEntry
 }
 
-// add processes the next journal entry. It marks the entry's instance as overlapping if a newer instance has already written, or
-// if an earlier entry had a higher epoch.
+// add processes the next line that the pod wrote. If a newer instance or a higher epoch has already appeared, two instances ran
+// at the same time. In that case, add marks the instance that wrote this line as overlapping.
 func (w *overlapDetector) add(l journalEntry) {
 	if w.seen == nil {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
@@ -103,7 +102,7 @@ func (w *overlapDetector) add(l journalEntry) {
 	}
 }
 
-// journal reads a pod's journal file incrementally. All instances of the pod append to that file.
+// journal incrementally reads the file to which a test pod appends lines while it runs. All instances of the pod share that file.
 type journal struct {
 	path   string
 	offset int64

@@ -30,7 +30,7 @@ type FailoverResult struct {
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
 	Agents  int     `json:"agents"`
-	// Pods is the number of fast pods, and also the number of fenced pods.
+	// Pods is the number of pods in each of the two failover classes "fast" and "fenced".
 	Pods int `json:"pods_per_class"`
 	// Rounds is the configured number of rounds per kind of fault.
 	Rounds int     `json:"rounds"`
@@ -105,7 +105,7 @@ func nearestRanks(values []float64) Quantiles {
 	return Quantiles{at(0.5), at(0.95), at(1)}
 }
 
-// summarize computes the totals and r.Figures from r.Losses.
+// summarize computes the totals and the timing statistics from the node failures in r.Losses.
 func (r *FailoverResult) summarize(kinds []string) {
 	for _, l := range r.Losses {
 		r.Doubled += l.Doubled

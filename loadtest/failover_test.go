@@ -17,9 +17,9 @@ func TestDetectsOverlappingInstances(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		lines []journalEntry
-		// began lists the instances that the detector must find.
+		// began lists the IDs of the pod instances that overlapDetector must find.
 		began []uint64
-		// double is the expected number of overlapping instances.
+		// double is the expected number of old pod instances that ran at the same time as a newer one.
 		double int
 	}{
 		{"empty", nil, nil, 0},

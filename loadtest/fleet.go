@@ -65,7 +65,7 @@ type fleetJob struct {
 type fleetUpdate struct {
 	// CoordinatorPID is the PID of the new coordinator.
 	CoordinatorPID int `json:",omitempty"`
-	// Recovered means that the parent's probe watch has received all verdicts from the new coordinator.
+	// Recovered means that the load test's main process has received all probe verdicts from the new coordinator.
 	Recovered bool `json:",omitempty"`
 }
 
@@ -73,7 +73,8 @@ type fleetUpdate struct {
 type fleetMessage struct {
 	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External describes the already running coordinator that the user selected. It is sent only if the test can use that coordinator.
+	// External describes the user's own coordinator, which the test did not start. If the test cannot use that coordinator,
+	// Refused is sent instead.
 	External *ExternalCoordinator `json:",omitempty"`
 	// Refused is the reason why the test cannot use the external coordinator.
 	Refused string        `json:",omitempty"`
@@ -81,13 +82,13 @@ type fleetMessage struct {
 	Run     *ingestRun    `json:",omitempty"`
 	// Churned is the result of the churn phase, which replaces pods and cuts connections.
 	Churned *churnStats `json:",omitempty"`
-	// Kill means that the parent process must kill and restart the coordinator.
+	// Kill asks the load test's main process to kill and restart the coordinator.
 	Kill bool `json:",omitempty"`
 	// Restarted is the result of the phase that restarts the coordinator.
 	Restarted *restartStats `json:",omitempty"`
 }
 
-// IngestSample contains measurements of the coordinator for about one second.
+// IngestSample contains the coordinator's statistics for one interval of a load test. An interval lasts about one second.
 type IngestSample struct {
 	// Offered is the number of probe results that the agents produced.
 	Offered float64
@@ -100,7 +101,7 @@ type IngestSample struct {
 	WarmUp bool
 	// Changes is the number of probe verdict changes that the test received through its API watch.
 	Changes int64
-	// WatcherP50 and WatcherMax are the median and the maximum latency of the verdict changes, in ms.
+	// WatcherP50 and WatcherMax are the median and maximum time, in ms, that a changed probe verdict took to reach the API watch.
 	WatcherP50, WatcherMax float64
 	// At is the time since the first sample, in seconds.
 	At    float64
@@ -131,7 +132,7 @@ type coordinatorJob struct {
 // RunCoordinator implements the child process that runs the coordinator under test. Its input is a coordinatorJob. It prints one
 // line as soon as the coordinator is serving. When the input is closed, it stops the coordinator and removes the data directory.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
-	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the directory
+	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the data directory
 	var j coordinatorJob
 	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
@@ -242,10 +243,10 @@ type fleet struct {
 	label string
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
-	// metrics is the client for an external coordinator's metrics. It is nil if they are unavailable.
+	// metrics reads the metrics of an external coordinator. It is nil if the metrics are unavailable.
 	metrics *metricsClient
 	// needsCleanup means that the test must delete its objects from an external cluster. It is set only after checkExternal has
-	// confirmed that the objects' names are unused, so the objects of another test are never deleted.
+	// found no existing objects with the same names. This protects the objects of other tests.
 	needsCleanup bool
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
@@ -316,7 +317,8 @@ func (f *fleet) run(ctx context.Context) error {
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release := func() {}
-	// The fleet test expects no store writes in the steady state. GC could cause some by delaying lease renewals.
+	// Pause the garbage collector, because it can delay lease renewals. Late renewals cause store writes, and the test expects
+	// none in the steady state.
 	if f.job.Churn {
 		release = pauseGC()
 	}
@@ -515,7 +517,7 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout limits a write request that can't be canceled. See [uninterrupted].
+// requestTimeout is the timeout of write requests that ignore cancellation. The function [uninterrupted] applies it.
 const requestTimeout = 30 * time.Second
 
 // assigned returns the total number of pods assigned to the agents.

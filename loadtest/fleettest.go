@@ -64,15 +64,15 @@ type RestartResult struct {
 	LastAck      float64 `json:"last_ack_after_ms"`
 	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
-	// LastVerdict is the time until the probe watch delivered the last verdict.
+	// LastVerdict is the time until the last probe verdict arrived on the WatchProbes stream.
 	LastVerdict float64 `json:"last_verdict_after_ms"`
 	// LateAcks counts the agents that could not renew their lease within the lease TTL.
 	LateAcks int `json:"late_acks"`
-	// LateVerdicts counts the verdicts that the probe watch delivered more than one probe period after the kill.
+	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
 	LateVerdicts int `json:"late_verdicts"`
 	// Missing counts the verdicts that the probe watch never delivered.
 	Missing int `json:"missing_verdicts"`
-	// Flips counts the probe verdicts that became wrong, or became unknown again.
+	// Flips counts how often the API watch showed a false probe failure, or replaced a correct verdict with an unknown one.
 	Flips int `json:"verdict_flips"`
 	// NodeFlips counts the node updates with a verdict other than Ready.
 	NodeFlips int `json:"node_flips"`

@@ -49,7 +49,8 @@ type IngestConfig struct {
 	// Runs is the number of measurements, from 1 to MaxRuns. All measurements use the same agents.
 	Runs int
 	Seed uint64
-	// LeaseTTL is the lease TTL of the coordinator that the test starts, from 3 s to 10 min. The default is fence.DefaultTTL.
+	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
+	// its own coordinator.
 	LeaseTTL time.Duration
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
@@ -76,8 +77,8 @@ type IngestResult struct {
 	Test    string  `json:"test"`
 	Version string  `json:"version"`
 	Machine Machine `json:"machine"`
-	// ResultsPerSecond is the rate at which the coordinator received probe results, according to its own counter. Results from
-	// real agents are subtracted.
+	// ResultsPerSecond is the rate at which the coordinator received probe results from the simulated agents. It is based on the
+	// coordinator's own counter.
 	ResultsPerSecond float64 `json:"results_per_second"`
 	// Offered is the rate at which the simulated agents produced probe results.
 	Offered float64 `json:"offered_per_second"`
@@ -120,7 +121,8 @@ type IngestResult struct {
 	Curve []Point `json:"-"`
 }
 
-// WatcherLatency summarizes watch latency in ms. Changes is the number of verdict changes in all runs.
+// WatcherLatency summarizes how long a changed probe verdict takes to reach a watching client, in ms. The field Changes counts
+// these changes over the whole test.
 type WatcherLatency struct {
 	P50     float64 `json:"p50"`
 	P99     float64 `json:"p99"`
@@ -229,8 +231,8 @@ type outcome struct {
 	interrupted bool
 }
 
-// run starts the child processes and collects their measurements. In j, the caller needs to set only Churn and Restart. After an
-// error, the measurements collected so far are still returned.
+// run starts the child processes and collects their measurements. The caller needs to set only j.Churn and j.Restart. After an
+// error, run still returns the measurements collected so far.
 func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestProgress)) (o *outcome, err error) {
 	cfg := &t.cfg
 	o = &outcome{machine: thisMachine()}
@@ -359,14 +361,14 @@ func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
 	return c, nil
 }
 
-// restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and sends
-// the PID to the agents. It returns the API clients that observe the recovery.
+// restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and reports
+// its PID to the process that simulates the agents. It returns API clients that measure how fast the coordinator recovers.
 func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers, err error) {
 	target, err := loadContext(client)
 	if err != nil {
 		return nil, err
 	}
-	if len(t.otherCPUs) == 0 { // on shared CPUs, the agents would slow down the coordinator's recovery
+	if len(t.otherCPUs) == 0 { // the agents share CPUs with the coordinator, and would slow down its recovery
 		if err := agents.lowerPriority(); err != nil {
 			return nil, err
 		}
@@ -420,8 +422,7 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown returns a pointer to a value that was computed from a raw measurement. It returns nil if the raw measurement is
-// negative, which means unknown.
+// ifKnown returns &figure, or nil if the first argument is negative. A negative measurement means "unknown".
 func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil

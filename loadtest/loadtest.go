@@ -32,8 +32,8 @@ const (
 	MaxRuns     = 100
 	MaxPeriod   = time.Hour
 	MaxDuration = 24 * time.Hour
-	// closedLoopTargets is the default number of probes per CPU when the test probes as fast as possible. At minPeriod, they need
-	// 50,000 attempts per second, which is more than one CPU can perform.
+	// closedLoopTargets is the default number of probes per CPU in a test of maximum throughput. It is high enough to saturate a
+	// CPU: with a period of 100 ms, 50,000 attempts are due per second.
 	closedLoopTargets = 5000
 )
 
@@ -67,7 +67,7 @@ type Config struct {
 	Runs int
 	// Slow is the percentage of targets that delay their response by SlowBy. It requires KindHTTP and no Address.
 	Slow int
-	// Failing is the percentage of targets that respond with an error. It requires KindHTTP and no Address.
+	// Failing is the percentage of targets that respond with an error. It may be set only for KindHTTP, and only if Address is unset.
 	Failing int
 	SlowBy  time.Duration
 	// Body is the response size of the test's HTTP and HTTPS servers, from 0 to MaxBody bytes.

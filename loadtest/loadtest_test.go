@@ -429,7 +429,7 @@ func TestResultHasStableJSONKeys(t *testing.T) {
 	open, cfg := probes(t, config(KindTCP)), config(KindTCP)
 	cfg.Period, cfg.Targets = 0, 10
 	closed := probes(t, cfg)
-	if rate := closed.ProbesPerSecond; closed.Saturated != (rate < 95) { // a busy machine may be too slow for ten probes
+	if rate := closed.ProbesPerSecond; closed.Saturated != (rate < 95) { // a busy machine may not reach 100 attempts per second
 		t.Errorf("saturated %v at %v of 100 probes per second", closed.Saturated, rate)
 	}
 	if keys(t, open) != keys(t, closed) {

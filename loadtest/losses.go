@@ -21,7 +21,7 @@ import (
 // if the coordinator is external, because its cluster contains real nodes and pods.
 
 const (
-	// deployedDivisor puts a tenth of the test's pods into a Deployment.
+	// deployedDivisor sets the size of the test's Deployment to a tenth of all pods.
 	deployedDivisor = 10
 	// maxDeployed limits the replicas of the test's Deployment.
 	maxDeployed = 5000
@@ -33,8 +33,7 @@ const (
 	deployment = "rolled"
 	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort is an address that refuses connections. The nodes whose loss the test simulates use it as their guard's address,
-	// so their guards appear dead.
+	// closedPort is an address that refuses connections. A simulated node uses it as its guard's address to make the guard appear dead.
 	closedPort = "127.0.0.1:1"
 )
 
@@ -61,7 +60,7 @@ func serveFakeGuard() (net.Listener, error) {
 	return l, nil
 }
 
-// rolloutPods returns the number of pods that belong to the Deployment.
+// rolloutPods returns the number of replicas of the Deployment that the test rolls out, or 0 if there is no rollout.
 func (f *fleet) rolloutPods() int {
 	if !f.job.Churn || f.job.External != nil {
 		return 0
@@ -129,7 +128,7 @@ func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	return time.Since(began), err
 }
 
-// loseNodes abruptly disconnects the agents at the end of f.agents. It waits until their pods are reassigned, and then deletes
+// loseNodes abruptly disconnects the last f.nodesToLose() agents. It waits until their pods are reassigned, and then deletes
 // their nodes. It returns the number of moved pods and the duration of the move.
 func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, err error) {
 	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.nodesToLose()

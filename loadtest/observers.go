@@ -14,8 +14,8 @@ import (
 )
 
 // observers are three API clients that measure how the coordinator recovers after it is killed. The first client polls the
-// status, the second watches all probes, and the third watches all nodes. They run in the parent process, because the agents'
-// process is busy reconnecting and may have a low priority.
+// cluster status, the second watches all probes, and the third watches all nodes. They run in the load test's main process. The
+// child process that simulates the agents is busy reconnecting, and may have a low priority.
 type observers struct {
 	target clientconfig.Context
 	killed time.Time
@@ -33,9 +33,9 @@ type observers struct {
 type observations struct {
 	// ServingAfter is the time until the new coordinator was serving.
 	ServingAfter time.Duration
-	// Polled is what repeated GetStatus calls showed.
+	// Polled summarizes the responses to repeated GetStatus calls.
 	Polled pollResult
-	// LastVerdict and the three counts below it come from the probe watch. They are described in RestartResult.
+	// LastVerdict, LateVerdicts, Flips and Missing have the same meaning as in [RestartResult].
 	LastVerdict                  time.Duration
 	LateVerdicts, Flips, Missing int
 	// Wrong is the number of probe verdicts that are incorrect or missing when the test ends.
@@ -43,13 +43,14 @@ type observations struct {
 	Watches int
 	// NodeFlips counts the node updates that have a verdict other than Ready.
 	NodeFlips int
-	// Causes counts the same updates as NodeFlips, grouped by verdict and cause. It has at most maxCauses keys.
+	// Causes counts the node updates with a verdict other than Ready, keyed by "VERDICT: CAUSE". It has at most maxCauses keys.
 	Causes map[string]int
 }
 
 const maxCauses = 20
 
-// startObservers starts the observers. They expect the given number of probes, all with the verdict "success".
+// startObservers starts the API clients that measure the coordinator's recovery. They expect the given number of probes, all with
+// the verdict "success".
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
@@ -127,7 +128,7 @@ func (o *observers) watchNodes(ctx context.Context) error {
 	})
 }
 
-// pollStatus uses the fast interval until all probe verdicts are correct, and the slow interval afterwards.
+// pollStatus uses the fast interval until all probes have the verdict "success", and the slow interval afterwards.
 const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
 
 func (o *observers) pollStatus(ctx context.Context) error {
@@ -153,8 +154,8 @@ func (o *observers) pollStatus(ctx context.Context) error {
 type pollResult struct {
 	// CorrectAfter is the time from killing the coordinator until all probes had the verdict "success". It is 0 if that never happened.
 	CorrectAfter time.Duration
-	// Wrong is the highest number of wrong verdicts in one GetStatus response. The verdict "failure" always counts as wrong. Once
-	// all verdicts have been correct, unknown and missing verdicts also count as wrong.
+	// Wrong is the highest number of wrong probe verdicts in one GetStatus response. The verdict "failure" is always wrong.
+	// Unknown and missing verdicts are wrong only after all probes have reached "success".
 	Wrong int
 }
 
@@ -173,14 +174,14 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 // recoveryTracker measures how quickly a probe watch delivers correct verdicts after the coordinator is killed. In this test, the
 // correct verdict is always "success".
 type recoveryTracker struct {
-	// period is the probe period. A verdict is late if it takes longer than this to become correct.
+	// period is the probe period. A verdict is late if it takes longer than this to become "success".
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
-	// last is the longest time that a probe verdict needed to become correct.
+	// last is the longest time from killing the coordinator until a probe's first "success" verdict.
 	last time.Duration
-	// late counts the verdicts that needed more than one probe period to become correct.
+	// late counts the probes whose first "success" verdict came more than one probe period after the coordinator was killed.
 	late int
 	// flips counts the "failure" verdicts, plus the changes from "success" to "unknown".
 	flips int
@@ -209,7 +210,7 @@ func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at t
 	j.correct[k] = false
 }
 
-// missing returns the number of probes whose verdict was never correct.
+// missing returns the number of probes for which the watch has never delivered the correct verdict, "success".
 func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }
 
 // wrong returns the number of probes whose verdict is currently incorrect or missing.

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Names of the compared probers.
+// Names of the programs whose probe performance is compared.
 const (
 	Muster   = "muster"
 	Kubelet  = "kubelet"
@@ -106,7 +106,7 @@ func (c *PeersConfig) check() error {
 	return nil
 }
 
-// PeersResult is the result of a comparison.
+// PeersResult is the result of comparing muster with other probers.
 type PeersResult struct {
 	Machine  Machine
 	Rounds   int
@@ -118,7 +118,7 @@ type PeersResult struct {
 	Loads   []LoadFigures
 }
 
-// LoadFigures contains the measurements for one load.
+// LoadFigures contains the measurements of all probers under one workload.
 type LoadFigures struct {
 	Load Load
 	// ByProber maps the name of a prober to its measurements, with one entry per round.
@@ -132,7 +132,7 @@ type PeerFigures struct {
 	Attempts int64
 	// CPU is the prober's user and system time.
 	CPU time.Duration
-	// Others is the time that other programs used on the prober's CPU.
+	// Others is the CPU time that other programs used on the same core as the prober.
 	Others time.Duration
 	// RSS is the peak resident memory in bytes, sampled once per second.
 	RSS int64
@@ -157,7 +157,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy and others return how much of one CPU was used by the prober and by other programs, in percent.
+// busy returns the prober's CPU usage, in percent of one core. The next method does the same for other programs on that core.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
@@ -283,8 +283,8 @@ func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
 	return target, ports, nil
 }
 
-// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel provides the CPU and memory usage, and
-// the target counts the connections.
+// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
+// probed server counts the connections.
 func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target *child, port, round int) (f *PeerFigures, err error) {
 	first, err := connections(target)
 	if err != nil {
@@ -327,7 +327,7 @@ func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target 
 	return f, err
 }
 
-// proberSnapshot is one reading of the counters that measure a prober.
+// proberSnapshot has a prober's resource usage and connection count at one point in time.
 type proberSnapshot struct {
 	at          time.Time
 	connections int64

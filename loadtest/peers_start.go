@@ -17,12 +17,12 @@ type contender struct {
 
 // runningProber is a prober that has been started for a measurement.
 type runningProber struct {
-	// child is the prober's process. For blackbox_exporter, it is the process that starts the exporter and sends it requests.
+	// child is the prober's process. If the prober is blackbox_exporter, child is a helper that starts the exporter and sends
+	// requests to it.
 	child *child
 	// pid identifies the process to measure.
 	pid int
-	// count stores the prober's own counters in f. It returns the number of connections that the target had accepted at about the
-	// same time.
+	// count reads the prober's counters into f. It also returns how many connections the probed server has accepted so far.
 	count func(prober, target *child, f *PeerFigures) (connections int64, err error)
 }
 
@@ -36,8 +36,8 @@ type peerJob struct {
 	Port int
 }
 
-// windowMargin makes muster's prober start its own measurement earlier, and end it later. The prober is then still running when
-// Peers takes its last reading.
+// windowMargin is the extra time that muster's prober measures before and after the benchmark's own measurement. It ensures that
+// the prober is still running when the benchmark takes its last sample.
 const windowMargin = 500 * time.Millisecond
 
 func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
@@ -55,14 +55,15 @@ func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
 	return &runningProber{engine, engine.cmd.Process.Pid, queryEngine}, nil
 }
 
-// queryEngine waits for the result of muster's prober, stores it in f, and returns the target's connection count.
+// queryEngine waits for the measurements of engine, the process that runs muster's prober, and stores them in f. It returns the
+// number of connections that the probed server has accepted.
 func queryEngine(engine, target *child, f *PeerFigures) (int64, error) {
 	for {
 		var s engineMessage
 		if err := engine.receive(&s); err != nil {
 			return 0, fmt.Errorf("read from the engine: %w", err)
 		}
-		if s.Run != nil { // the engine has stopped probing
+		if s.Run != nil { // the result has arrived, so probing has stopped
 			f.Reported, f.Failed, f.Missed, f.LagP99 = s.Run.TotalAttempts, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
 			return connections(target)
 		}
@@ -101,8 +102,10 @@ func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, er
 	return p, response, nil
 }
 
-// queryPeer adds the attempt counts of the prober p to f, and returns the target's connection count. The counts should be from
-// the same moment. The target is queried first, because the prober can be slow to respond and does not stop probing.
+// queryPeer adds the attempt counts of the prober p to f. It returns the number of connections that the probed server (target)
+// has received.
+//
+// It queries the server first, because p can be slow to respond. The server's count would keep growing during that wait.
 func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	seen, err := connections(target)
 	if err != nil {

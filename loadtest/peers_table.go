@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// The comparison table shows a warning if other programs use at least busyThreshold percent of the prober's CPU.
+// busyThreshold is a percentage of the CPU core on which the prober runs. If other programs use at least this much, the report
+// warns that the machine was busy.
 const busyThreshold = 5
 
 // These fractions decide when the comparison table shows a note:
@@ -16,7 +17,7 @@ const busyThreshold = 5
 //   - rateTolerance: how far a prober may fall below the requested rate.
 const countTolerance, rateTolerance = 0.02, 0.05
 
-// ratios returns one ratio per round: the measurement from the first list divided by the measurement from the second list.
+// ratios compares two lists of results item by item. For each index i, it returns figure(of[i]) / figure(to[i]).
 func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	all := make([]float64, min(len(of), len(to)))
 	for i := range all {
@@ -118,7 +119,7 @@ func (r *PeersResult) rounds() string {
 	return fmt.Sprintf("medians of %d rounds, with minimum and maximum, windows of %v", r.Rounds, r.Duration)
 }
 
-// figures returns the measurements of all loads and probers.
+// figures returns the measurements of every prober under every workload.
 func (r *PeersResult) figures() (all []PeerFigures) {
 	for _, l := range r.Loads {
 		for _, name := range r.names() {

@@ -304,7 +304,7 @@ func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testPeers(t)
-	// Use ls as an exporter that fails to start: it rejects the exporter's flags.
+	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the flags.
 	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {

@@ -21,8 +21,8 @@ const (
 	maxChanging = 100
 	// changeInterval is how often the test toggles one probe verdict.
 	changeInterval = 100 * time.Millisecond
-	// churnPerMille is the share of the pods that the test replaces each second, in thousandths. The test also cuts the same
-	// share of the agents' connections.
+	// churnPerMille is how many of every 1,000 pods the test replaces each second. The test also disconnects this many of every
+	// 1,000 agents.
 	churnPerMille = 1
 	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
@@ -42,9 +42,10 @@ type churnStats struct {
 	Replaced int
 	// Cuts is the number of agent connections that the test closed.
 	Cuts int
-	// Settled is the time from the end of the replacements until all pods were assigned.
+	// Settled is the time from when the test stopped replacing pods until all pods were assigned.
 	Settled time.Duration
-	// These fields describe the rollout and the node loss; see ChurnResult. They are 0 for an external coordinator.
+	// The results of the test steps that roll out a Deployment and simulate lost nodes; see ChurnResult. These fields are 0 if
+	// the test did not start the coordinator itself.
 	RolloutPods, Lost, MovedPods int
 	RolloutTime, MoveTime        time.Duration
 }
@@ -68,8 +69,9 @@ func (f *fleet) pickChanging() {
 }
 
 // toggleVerdicts switches the probes in f.changing between success and failure, one after another. It returns when ctx is
-// canceled, and changes nothing after stopChanges. It skips a probe whose previous change has not reached the API watch yet, so
-// that the latency of that change can still be measured.
+// canceled, and changes nothing once stopChanges has been called.
+//
+// The test measures how long each change takes to reach an API watch. A probe is therefore skipped until its previous change has arrived.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && wake.Sleep(ctx, changeInterval); n++ {
@@ -87,7 +89,8 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	return nil
 }
 
-// stopChanges stops toggling probe verdicts, resets them to success, and gives them time to reach the coordinator.
+// stopChanges stops toggling probe verdicts and resets them to success. It then waits, so that the coordinator can receive the
+// new verdicts.
 func (f *fleet) stopChanges(ctx context.Context) error {
 	f.changesStopped.Store(true)
 	if !wake.Sleep(ctx, 2*changeInterval) {
@@ -102,7 +105,8 @@ func (f *fleet) stopChanges(ctx context.Context) error {
 	return nil
 }
 
-// measureBackground measures the rate of results that an external coordinator receives from its real agents.
+// measureBackground measures how many probe results per second the coordinator receives without the simulated load. It does
+// nothing unless the test runs against an existing cluster.
 func (f *fleet) measureBackground(ctx context.Context) error {
 	if f.job.External == nil {
 		return nil
@@ -193,15 +197,17 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It runs until the context "during"
-// is canceled. API requests use ctx instead, so that stopping does not leave a deleted pod without a replacement.
+// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It stops when the second context is
+// canceled. API requests use the first context, so a pod that was just deleted still gets its replacement.
 func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	if f.job.External != nil { // a disconnected simulated node would become Lost, because real witnesses can't reach it
+	// Do not cut connections in an external cluster. Its witnesses can't reach a simulated node, so the node would become
+	// Lost.
+	if f.job.External != nil {
 		cuts = 0
 	}
-	kept := map[string]bool{} // pods whose verdicts are toggled must not be replaced
+	kept := map[string]bool{} // pods that must not be replaced, because the test uses them to change probe verdicts
 	for _, id := range f.changing {
 		kept[id.PodUID] = true
 	}
@@ -230,8 +236,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			// Skip the nodes that loseNodes disconnects later. They have no guard, so they would become Lost as soon as their
-			// connection is cut.
+			// Skip the nodes that are reserved for loseNodes. They have no guard, so even a brief disconnection would make them Lost.
 			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut()
 			out.Cuts++
 		}
@@ -239,8 +244,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	return nil
 }
 
-// replace deletes one pod and creates another. It takes the indexes of both pods. If the old pod's UID is in the map, replace
-// changes nothing and returns false.
+// replace deletes one pod and creates another. Both pods are identified by their numbers. The map contains the UIDs of pods that
+// must not be deleted. For such a pod, replace does nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -288,7 +293,7 @@ func (f *fleet) restart(ctx context.Context) error {
 	first := make([]time.Time, len(f.agents))
 	for seen := false; ; {
 		select {
-		case <-f.updates: // the parent process reports that the verdicts have recovered
+		case <-f.updates: // the parent process reports that the probe verdicts are correct again
 			seen = true
 		default:
 		}

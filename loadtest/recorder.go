@@ -73,7 +73,7 @@ func podUID(i int, seed uint64) string {
 	return fmt.Sprintf("%08x-6d75-4573-8465-%012x", i, seed&(1<<48-1))
 }
 
-// probeIndex extracts the index from a result of podUID. It returns -1 if uid has another format.
+// probeIndex returns the probe index that podUID has encoded in uid. It returns -1 if uid has another format.
 func probeIndex(uid string) int {
 	if len(uid) < 8 {
 		return -1
@@ -138,14 +138,15 @@ func (r *recorder) begin(at time.Time) {
 	r.from = r.nanos(at)
 }
 
-// end closes the measurement window. Attempts that are in progress can still add their lag to the totals when they finish.
+// end closes the measurement window. If a probe attempt is still running, its start delay can still be counted when it finishes.
 func (r *recorder) end(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.to = r.nanos(at)
 }
 
-// result finalizes and returns the totals of the measurement window. A probe that never ran counts as due since the given time.
+// result stops the recording and returns the totals of the measurement window. If a probe never ran, its lag is measured from the
+// time "latest".
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,9 +207,9 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
-// correctOmission returns a copy of h that is corrected for "coordinated omission". When the test probes as fast as possible, a
-// slow attempt blocks later attempts, so h contains too few high latencies. The correction adds the blocked attempts. It assumes
-// that one attempt should have started per interval (in µs).
+// correctOmission returns a copy of the latency histogram h, corrected for "coordinated omission". When the test probes as fast
+// as possible, a slow attempt blocks later attempts, so h contains too few high latencies. The correction adds the blocked
+// attempts. The last argument is the expected time between attempts, in µs.
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := newHistogram()
 	for _, bar := range h.Distribution() {

@@ -82,7 +82,7 @@ var aRun = ingestRun{
 	Watcher: watcherTimes{P50: 0.9, P99: 51, N: 200, Curve: aCurve(60)},
 }
 
-// aSample returns the sample for second i of an ingest test.
+// aSample returns a typical sample, taken i seconds after the start of an ingest test.
 func aSample(i int) IngestSample {
 	return IngestSample{
 		At: float64(i), Seconds: 1, Offered: wave(9000, i), CPU: wave(0.3, i),
@@ -91,7 +91,7 @@ func aSample(i int) IngestSample {
 	}
 }
 
-// anIngestResult returns a result with two runs. anExternalIngestResult returns the same without CPU and memory usage.
+// anIngestResult returns a sample result of an ingest test with two runs.
 func anIngestResult() *IngestResult { return anIngestResultOf(nil, aRun.CPU) }
 func anExternalIngestResult() *IngestResult {
 	return anIngestResultOf(&ExternalCoordinator{

@@ -51,15 +51,15 @@ type Result struct {
 	Targets         int      `json:"targets"`
 	// Period is the configured probe period, or 0 if ClosedLoop is true.
 	Period float64 `json:"period_seconds"`
-	// EnginePeriod is the period that the prober really used. It differs from Period only if ClosedLoop is true.
+	// EnginePeriod is the period that the prober really used. It equals Period, unless the test probed as fast as possible (ClosedLoop).
 	EnginePeriod float64 `json:"engine_period_seconds"`
 	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`
 	WarmUp   float64 `json:"warmup_seconds"`
 	// ClosedLoop means that the test probed as fast as possible.
 	ClosedLoop bool `json:"closed_loop"`
-	// Saturated means that the prober could not keep up with the schedule. If it is false although ClosedLoop is true, the test
-	// needs more targets to find the prober's limit.
+	// Saturated means that the prober could not keep up with the schedule. A ClosedLoop test should saturate the prober. If it
+	// does not, run it with more targets.
 	Saturated   bool   `json:"saturated"`
 	InFlight    int    `json:"in_flight_limit"`
 	Cores       int    `json:"cores"`

@@ -14,7 +14,7 @@ type schedule struct {
 	due int64
 }
 
-// dueResolution is the shortest time slot of the prober, in ns. A probe's first due time is rounded to a multiple of it.
+// dueResolution is the prober's finest scheduling precision, in ns. The due time of a probe's first attempt is rounded to this precision.
 const dueResolution = int64(prober.FineSlot)
 
 // dueAttempt contains the time at which an attempt was due, and how late it started. An attempt counts as missed if it did not
@@ -24,8 +24,8 @@ type dueAttempt struct {
 	missed   bool
 }
 
-// began records that an attempt has started. The lag is the start delay that the prober reported. The callback receives any
-// attempts that were missed, followed by this attempt.
+// began records that a probe attempt has started. The lag is the start delay that the prober reported. The callback is called for
+// each earlier attempt that was missed, and then for this attempt.
 func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
@@ -41,7 +41,7 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	s.due += period
 }
 
-// ended closes the schedule at the given time. The callback receives each attempt that was due earlier but never started.
+// ended calls emit for each attempt that was due before the given end time but never started.
 func (s *schedule) ended(end, period int64, emit func(dueAttempt)) {
 	for ; s.due != 0 && s.due < end; s.due += period {
 		emit(dueAttempt{s.due, end - s.due, end-s.due >= period})

@@ -57,12 +57,13 @@ type scrapeJob struct {
 	CPU      int
 }
 
-// RunScraper implements the child process that starts blackbox_exporter and requests each probe from it once per period. The
-// requests are spread evenly over the period. Unlike Prometheus, RunScraper disables compression, which saves the exporter work.
+// RunScraper implements a child process of the load test. It starts blackbox_exporter and scrapes each probe once per period. The
+// scrapes are spread evenly over the period. Unlike Prometheus, it disables compression, so the exporter has less work.
 //
-// RunScraper reads its job from the input and writes the exporter's PID to the output. It responds to each further input line
-// with the counts of probe results, and returns when the input is closed. The caller must be locked to the main thread, because
-// the kernel kills the exporter when the thread that started it exits.
+// The first input line is the configuration, and RunScraper responds with the exporter's PID. It responds to each further line
+// with the counts of probe results. It returns when the input is closed.
+//
+// The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel would kill the exporter.
 func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	lines := bufio.NewReader(in)
 	var j scrapeJob

@@ -65,10 +65,10 @@ func (a *simulatedAgent) close() {
 	}
 }
 
-// admit lets the node accept pods. It raises the pod capacity, and reconnects to report the new value.
+// admit lets the simulated node accept pods. It raises the pod capacity, and reconnects to report the new value.
 //
-// The old session must close gracefully. After an abrupt close, the coordinator would ask real agents to check this node. They
-// can't reach a simulated node, so it would become Lost within a second.
+// The old session must close gracefully. Otherwise the coordinator would ask witnesses to check this node. Witnesses can't reach
+// a simulated node, so the node would become Lost within a second.
 func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
 	a.capacity = a.maxPods
@@ -154,9 +154,9 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 	return a
 }
 
-// feed generates fake probe attempts until ctx is canceled. Every probe gets one successful attempt per period, except the probe
-// with the given ID. The attempts are spread evenly, in an order that depends on the seed. The callback receives the size of each
-// batch.
+// feed generates one fake, successful attempt per probe and period until ctx is canceled. It skips the probe with the given ID.
+// The attempts are spread evenly over the period, in an order that depends on the seed. The callback receives the size of each
+// batch of attempts.
 func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
@@ -222,7 +222,7 @@ func (l *simulatedLease) Acked(session int64, _ uint64, _ time.Duration) {
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
 
-// markRestart makes firstAck ignore all sessions opened so far.
+// markRestart is called before the test restarts the coordinator. After this call, firstAck considers only new sessions.
 func (l *simulatedLease) markRestart() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -356,7 +356,7 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 	}
 }
 
-// changed reports whether the list of probes may have changed. The argument is a version that the probes method returned earlier.
+// changed reports whether the list of probes may have changed since p.probes returned the given version.
 func (p *simulatedPods) changed(version int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

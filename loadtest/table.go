@@ -22,7 +22,7 @@ func (r *Result) Table() [][]string {
 	if r.ClosedLoop {
 		how = fmt.Sprintf("%d %s probes, closed loop, %d in flight", r.Targets, r.Kind, r.InFlight)
 	}
-	// The response size is known only if the test started the targets, in which case ConnectionsPerAttempt is set.
+	// The response size is known only if the test started its own target servers. ConnectionsPerAttempt is set only in that case.
 	if r.Body > 0 && (r.Kind == KindHTTP || r.Kind == KindHTTPS) && r.ConnectionsPerAttempt != nil {
 		how += fmt.Sprintf(", %d-byte responses", r.Body)
 	}

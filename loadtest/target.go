@@ -44,7 +44,7 @@ const (
 // TargetKinds lists the valid values of Target.Kind.
 var TargetKinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindSlow, KindFailing}
 
-// Target configures a server for probes. It listens on all of 127.0.0.0/8 and is unreachable from other machines.
+// Target configures the server that a load test probes. The server listens on all of 127.0.0.0/8 and is unreachable from other machines.
 type Target struct {
 	// Kind is one of TargetKinds.
 	Kind string

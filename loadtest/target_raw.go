@@ -21,8 +21,9 @@ const (
 	maxIdle = 100 * time.Millisecond
 )
 
-// rawServer is a single-threaded epoll server. It is kept minimal, because a target must use much less CPU than the prober. For
-// HTTP, it reads the request header, responds, and closes the connection. For TCP, it closes the connection immediately.
+// rawServer answers probes on a single thread, using epoll. It is minimal, because it must use much less CPU than the prober
+// under test. For HTTP, it reads the request header, responds, and closes the connection. For TCP, it closes the connection
+// immediately.
 type rawServer struct {
 	kind        string
 	port        int

@@ -30,11 +30,11 @@ type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// sent contains the verdict changes that the watch has not delivered yet.
+	// sent contains the verdict changes that the agents have sent, but the watch has not delivered yet.
 	sent map[probeKey]sentChange
 	// took contains the latencies of the delivered verdict changes.
 	took *hdrhistogram.Histogram
-	// recent contains the latencies that were recorded since the last sample.
+	// recent contains the latencies that were recorded since the last call of sample().
 	recent *hdrhistogram.Histogram
 	synced bool
 }
@@ -146,8 +146,8 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times summarizes the watch latencies since the last reset, in ms. It includes undelivered verdict changes that have already
-// waited longer than the median. Their latency is the time that they have waited.
+// times summarizes how long verdict changes took to reach the watcher since the last reset, in ms. If a change has not arrived
+// yet, its delay so far is used, but only if that delay exceeds the median.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -85,7 +85,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		cfg.Loads = append(cfg.Loads, l)
 	}
-	if write != "" { // fail before the long measurement if the file has no place for the table
+	// Before the long measurement, check that the table of results can be inserted into the output file.
+	if write != "" {
 		if _, err := withTable(write, ""); err != nil {
 			return err
 		}
@@ -139,7 +140,7 @@ func command(args []string) string {
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(args[i], "=")
 		switch name {
-		case "--write", "--muster", "--kubelet", "--blackbox": // paths are specific to this machine
+		case "--write", "--muster", "--kubelet", "--blackbox": // omit these flags, because their values are paths on this machine
 			if !whole {
 				i++
 			}

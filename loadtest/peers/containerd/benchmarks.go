@@ -18,7 +18,7 @@ import (
 const (
 	// repeats is the number of pods or containers that one measurement averages over.
 	repeats = 20
-	// largePods is how many times a benchmark runs a pod with many containers. With muster, one such pod takes only 0.2 s, which
+	// largePods is how many times a benchmark runs a pod with many containers. A single run takes only 0.2 s with muster, which
 	// is too short to measure well.
 	largePods = 4
 	// settle is how long a benchmark waits for a runtime to finish background work, such as garbage collection.
@@ -259,8 +259,9 @@ func (b *bench) measureMemory(ctx context.Context) error {
 }
 
 // helperMemory returns the private memory of the runtime's helper processes, such as supervisors and shims, in MiB. It excludes
-// the daemon and the commands in the containers. It fails if a process is outside the measured cgroup, because its CPU time would
-// not be counted.
+// the daemon and the commands in the containers.
+//
+// It returns an error if one of the runtime's processes is outside b.group. The benchmarks would miss the CPU time of such a process.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {

@@ -181,7 +181,7 @@ func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
 	started, ip := true, address.String()
 	return v1.PodStatus{
 		Phase: v1.PodRunning, PodIP: ip, PodIPs: []v1.PodIP{{IP: ip}},
-		Conditions: []v1.PodCondition{ // the status manager updates the last two conditions
+		Conditions: []v1.PodCondition{ // the kubelet's status manager updates ContainersReady and PodReady
 			{Type: v1.PodScheduled, Status: v1.ConditionTrue}, {Type: v1.PodInitialized, Status: v1.ConditionTrue},
 			{Type: v1.ContainersReady, Status: v1.ConditionFalse}, {Type: v1.PodReady, Status: v1.ConditionFalse},
 		},

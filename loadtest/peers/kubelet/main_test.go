@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// peer runs the program in-process and communicates with it over pipes.
+// peer runs this package's program inside the test process. Pipes replace the program's stdin and stdout.
 type peer struct {
 	in    io.WriteCloser
 	lines *bufio.Reader
