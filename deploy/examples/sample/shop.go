@@ -31,7 +31,8 @@ var shopClient = &http.Client{Timeout: 3 * time.Second, Transport: &http.Transpo
 	},
 }}
 
-// serveShop runs the HTTP server of one component of shop.yaml. It serves the result of page at / and a readiness endpoint at /ready.
+// serveShop runs the HTTP server of one component of shop.yaml. The given function produces the response for "/". The readiness
+// endpoint is "/ready".
 func serveShop(ctx context.Context, page func(context.Context) (string, error)) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/ready", func(http.ResponseWriter, *http.Request) {})
