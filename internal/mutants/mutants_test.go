@@ -60,7 +60,7 @@ func TestEveryMutantIsDetected(t *testing.T) {
 	if len(mutants) < 40 {
 		t.Errorf("%d faults, want 40", len(mutants))
 	}
-	for _, rule := range rules {
+	for _, rule := range documentedRules(t) {
 		if !rulesBroken[chapter(rule)] {
 			t.Errorf("no fault breaks a rule of group %s", chapter(rule))
 		}

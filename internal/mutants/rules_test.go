@@ -14,28 +14,25 @@ import (
 	"testing"
 )
 
-// rules lists the probe rule numbers used in docs/probes.md.
-var rules = strings.Fields(`
-	2.1 2.2 2.3 2.4 2.5 2.6 2.7 2.8 2.9
-	3.1.1 3.1.2 3.1.3 3.1.4
-	3.2.1 3.2.2 3.2.3 3.2.4 3.2.5 3.2.6
-	3.3.1 3.3.2 3.3.3 3.3.4 3.3.5 3.3.6 3.3.7 3.3.8 3.3.9 3.3.10 3.3.11
-	3.4.1 3.5 3.5.1
-	4.1 4.2 4.3 4.4
-	5.1.1 5.1.2 5.1.3 5.1.4 5.1.5 5.1.6
-	5.2.1 5.2.2 5.2.3 5.2.4 5.2.5 5.2.6 5.2.7 5.2.8 5.2.9 5.2.10 5.2.11 5.2.12 5.2.13
-	5.3 5.3.1 5.3.2 5.3.3 5.3.4
-	5.4.1 5.4.2 5.4.3
-	5.5 5.5.1 5.5.2 5.5.3
-	5.6.1
-	7.1 7.1.1 7.2 7.3 7.4 7.5 7.6 7.7 7.8 7.9
-	8.1 8.2 8.3 8.3.1 8.4 8.5
-	9.1 9.2 9.3 9.4
-	10.1 10.2 10.3 10.4 10.5
-	11.1 11.2 11.3 11.4
-	12.1 12.2
-	13 13.1
-`)
+// documentedRules returns the numbers of the rules that docs/probes.md defines, in list items such as "- **5.1.6** Text".
+func documentedRules(t *testing.T) (all []string) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	definition := regexp.MustCompile(`(?m)^- \*\*([0-9]+(?:\.[0-9]+)*)\*\* `)
+	for _, m := range definition.FindAllStringSubmatch(string(text), -1) {
+		if slices.Contains(all, m[1]) {
+			t.Errorf("docs/probes.md defines rule %s twice", m[1])
+		}
+		all = append(all, m[1])
+	}
+	if len(all) < 90 {
+		t.Fatalf("found only %d rules in docs/probes.md", len(all))
+	}
+	return all
+}
 
 const root = "../.."
 
@@ -90,7 +87,7 @@ func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, rule := range rules {
+	for _, rule := range documentedRules(t) {
 		if len(testsByRule[rule]) == 0 {
 			t.Errorf("no test names rule %s", rule)
 		}
@@ -148,6 +145,7 @@ func TestDocsCiteOnlyKnownRules(t *testing.T) {
 	if len(cited) < 20 {
 		t.Fatalf("%d rules are cited", len(cited))
 	}
+	rules := documentedRules(t)
 	for _, c := range cited {
 		chapter := c[1] + "."
 		if !slices.ContainsFunc(rules, func(r string) bool { return r == c[1] || strings.HasPrefix(r, chapter) }) {
