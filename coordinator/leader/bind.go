@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -31,8 +32,10 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		names = append(names, c.pod.Key())
 		p := placement.PodOf(c.pod.Pod)
 		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
-		if a, ok := t.avoid[p.Name]; ok && now < a.until {
-			p.ExcludeNode = a.node
+		a, ok := t.avoid[p.Name]
+		a.until = cmp.Or(a.until, now+avoidFor)
+		if ok && a.uid == c.pod.UID && now < a.until {
+			t.avoid[p.Name], p.ExcludeNode = a, a.node
 			recheck = min(recheck, a.until)
 		} else {
 			delete(t.avoid, p.Name)
@@ -218,11 +221,11 @@ func (t *termState) trackMoves(now time.Duration) {
 			t.deps.Metrics.Failover(m.Record())
 			t.deps.Traces.Moved(m, now, OutcomeReady)
 			delete(t.moves, epoch)
-			t.mu.Lock()
-			delete(t.delivered, epoch)
-			t.mu.Unlock()
 		}
 	}
+	t.mu.Lock()
+	maps.DeleteFunc(t.delivered, func(epoch int64, _ time.Duration) bool { return t.moves[epoch] == nil })
+	t.mu.Unlock()
 	t.writeMoves(changed)
 }
 

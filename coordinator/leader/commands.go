@@ -23,7 +23,7 @@ func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) er
 		return fmt.Errorf("evict pod %s: %w", p.Key(), err)
 	}
 	l.mu.Lock()
-	l.avoid[p.Key()] = avoided{node: p.Node(), until: l.cfg.Now() + p.Spec.TerminationGrace + avoidFor}
+	l.avoid[p.Key()] = avoided{uid: p.UID, node: p.Node()}
 	l.mu.Unlock()
 	return l.deps.Cache.Wait(ctx, rev)
 }
@@ -86,7 +86,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
 	}
 	l.mu.Lock()
-	l.avoid[name] = avoided{node: p.Node(), until: l.cfg.Now() + avoidFor}
+	l.avoid[name] = avoided{uid: p.UID, node: p.Node()}
 	l.mu.Unlock()
 	if p.Stop != nil {
 		return nil

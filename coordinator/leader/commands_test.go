@@ -38,6 +38,27 @@ func TestAnEvictedPodIsStoppedInOneTransactionWithItsBudgetAndStartsElsewhere(t 
 	})
 }
 
+func TestMovedPodAvoidsItsNodeAfterASlowStop(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		w.pod("web", spec.Fenced)
+		w.reportReady("web", false)
+		p := w.getPod("web")
+		if err := w.leader.Move(w.t.Context(), p.Key(), false); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(avoidFor + time.Second)
+		w.reportReady("web", true)
+		time.Sleep(time.Second)
+		if got := w.getPod("web").Node(); got != "" {
+			t.Errorf("back on %s immediately after it stopped there", got)
+		}
+		time.Sleep(avoidFor)
+		if got := w.getPod("web").Node(); got != p.Node() {
+			t.Errorf("on %q, want it back on the only node", got)
+		}
+	})
+}
+
 func TestExplainMoveReportsThatNoOtherNodeFits(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.pod("web", spec.Fast)

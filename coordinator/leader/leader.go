@@ -169,7 +169,8 @@ type Leader struct {
 }
 
 type avoided struct {
-	node  string
+	uid, node string
+	// until is when the pod may return to the node, on the monotonic clock. It is 0 while the pod is still stopping.
 	until time.Duration
 }
 

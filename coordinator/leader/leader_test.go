@@ -338,6 +338,26 @@ func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 	})
 }
 
+func TestDeliveryIsStillTimedAfterManyBindings(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.pod("web", spec.Fast)
+		for i := range int64(100_000) {
+			w.leader.Delivered("", 1e9+i)
+		}
+		w.kill(w.getPod("web").Node())
+		time.Sleep(3500 * time.Millisecond)
+		w.leader.Delivered("", w.getPod("web").Epoch)
+		time.Sleep(time.Second)
+		w.reportReady("web", false)
+		time.Sleep(time.Second)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(w.moved) != 1 || w.moved[0].Phases.Start < time.Second {
+			t.Errorf("failovers %+v, want one that took 1s from delivery to start", w.moved)
+		}
+	})
+}
+
 func TestAMoveIsTracedOnceWhenItHasFinishedOrIsGivenUp(t *testing.T) {
 	var w *world
 	lead(t, 3, func(in *world) {

@@ -38,7 +38,7 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 				recheck = min(recheck, until)
 				continue
 			}
-			t.stopForTaint(now, p, taint, left > 0)
+			t.stopForTaint(p, taint, left > 0)
 		}
 	}
 	t.taintedSince = taintedSince
@@ -47,14 +47,14 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 
 // stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
 // Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that pod on the same node again.
-func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Taint, keepOff bool) {
+func (t *termState) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
 	if _, err := t.commit(t.ctx, stopTxn(p, stopTaint)); t.writeFailed(err, "stop pod "+name.String()+" for a taint of its node") {
 		return
 	}
 	if keepOff {
 		t.mu.Lock()
-		t.avoid[name] = avoided{node: node, until: now + avoidFor}
+		t.avoid[name] = avoided{uid: p.UID, node: node}
 		t.mu.Unlock()
 	}
 	t.deps.Log.Info("pod has to leave a tainted node", "pod", name.String(), "node", node, "taint", taint.String())
