@@ -53,6 +53,9 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		if !known || was.epoch != is.epoch {
 			d.declare(p)
 			s.mu.Lock()
+			if known {
+				s.handles.undeclare(p.UID, was.epoch)
+			}
 			is.handle = s.handles.declare(p, d.deps.Probes)
 			s.mu.Unlock()
 			fresh = append(fresh, *p)
