@@ -140,7 +140,7 @@ func (d *drain) run(ctx context.Context) error {
 		now, err := d.evictAll(ctx)
 		if err == nil {
 			last = now
-		} else if ctx.Err() != nil || !retryable(err) {
+		} else if ctx.Err() != nil || !retryable(err) || d.flags.dryRun != "none" {
 			return d.timedOut(ctx, last, err)
 		}
 		switch {

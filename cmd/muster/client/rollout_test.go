@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -165,6 +166,14 @@ func drainFast(t *testing.T) {
 	every := drainInterval
 	drainInterval = 20 * time.Millisecond
 	t.Cleanup(func() { drainInterval = every })
+}
+
+func TestDrainDryRunFailsIfTheServerIsUnavailable(t *testing.T) {
+	f := aCluster()
+	f.evict = func(*musterv1.Pod) error { return status.Error(codes.Unavailable, "no leader") }
+	if got := newShell(t, f).run("drain", "n1", "--dry-run"); got.status == 0 || strings.Contains(got.stdout, "drained") {
+		t.Errorf("%+v, want a failure", got)
+	}
 }
 
 func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
