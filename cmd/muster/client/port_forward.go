@@ -176,14 +176,15 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 	var out []portPair
 	for _, p := range ports {
 		var have []string
-		found := false
+		found, udp := false, false
 		for _, port := range s.GetSpec().GetPorts() {
 			number := strconv.Itoa(int(port.GetPort()))
 			if have = append(have, number); number != p.remote && (port.GetName() == "" || port.GetName() != p.remote) {
 				continue
 			}
 			if port.GetProtocol() == "UDP" {
-				return nil, fmt.Errorf("port %s of service/%s is UDP: only TCP is forwarded", p.remote, s.GetMeta().GetName())
+				udp = true
+				continue // a TCP port may have the same number
 			}
 			found = true
 			if p.same {
@@ -191,6 +192,9 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			}
 			p.remote = fmt.Sprint(portValue(port.GetTargetPort()))
 			break
+		}
+		if !found && udp {
+			return nil, fmt.Errorf("port %s of service/%s is UDP: only TCP is forwarded", p.remote, s.GetMeta().GetName())
 		}
 		if !found {
 			return nil, fmt.Errorf("service/%s has no port %s: it has %s", s.GetMeta().GetName(), p.remote, display.OrNone(strings.Join(have, ", ")))
