@@ -100,7 +100,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {
 				p := runner.ExpandProbe(c, kind)
-				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || r.kind == kind.String()) {
+				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || strings.EqualFold(r.kind, kind.String())) {
 					trials = append(trials, trial{x.ref(), pod, c, kind, p})
 				}
 			}

@@ -107,7 +107,7 @@ func TestProbeRunRunsEachProbeOnce(t *testing.T) {
 		t.Errorf("%s\nwant\n%s", strings.Join(rows, "\n"), strings.Join(want, "\n"))
 	}
 
-	out := s.ok("probe", "run", "-f", name, "-c", "main", "--kind", "readiness", "--address", "localhost", "-ojson")
+	out := s.ok("probe", "run", "-f", name, "-c", "main", "--kind", "Readiness", "--address", "localhost", "-ojson")
 	var line map[string]any
 	if err := json.Unmarshal([]byte(out), &line); err != nil {
 		t.Fatalf("%v: %s", err, out)
