@@ -278,13 +278,14 @@ func (d *Cluster) startCoordinator(ctx context.Context) (datadir.Addresses, erro
 		return datadir.Addresses{}, err
 	}
 	var addresses datadir.Addresses
-	return addresses, d.poll(ctx, p, func() (bool, error) {
+	err = d.poll(ctx, p, func() (bool, error) {
 		if addresses, err = datadir.ReadAddresses(dir); err != nil || addresses.Listen == "" {
 			return false, ignore(err, fs.ErrNotExist)
 		}
 		_, err := os.Stat(filepath.Join(dir, "client.yaml"))
 		return err == nil, ignore(err, fs.ErrNotExist)
 	})
+	return addresses, err
 }
 
 func ignore(err, which error) error {
@@ -424,7 +425,7 @@ func (d *Cluster) writeContext() (clientconfig.Context, error) {
 
 // createToken creates one join token for all agents. It retries while the coordinator is unavailable.
 func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
-	return token, d.poll(ctx, d.children[0], func() (bool, error) {
+	err = d.poll(ctx, d.children[0], func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		r, err := c.CreateToken(callCtx, &musterv1.CreateTokenRequest{
@@ -436,6 +437,7 @@ func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClie
 		token = r.GetToken()
 		return err == nil, err
 	})
+	return token, err
 }
 
 // waitForNodes waits until every node is Ready.
