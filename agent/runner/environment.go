@@ -280,14 +280,12 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 }
 
 // LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the base
-// environment. The callback resolves each fieldRef. Any other valueFrom gives an empty value.
-//
-// A variable is omitted if its fieldRef cannot be resolved, or if muster reserves its name, such as MUSTER_EPOCH. The second
-// result lists the omitted variables.
+// environment, and uses the callback to resolve each fieldRef. It skips variables that only a node can resolve, such as those
+// from a Secret, and returns their names as the second result.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {
-		if slices.Contains(reserved, v.Name) {
+		if slices.Contains(reserved, v.Name) || v.Key != nil || v.Resource != nil {
 			missing = append(missing, v.Name)
 			continue
 		}

@@ -12,6 +12,7 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 		Env: []spec.EnvVar{
 			{Name: "PORT", Value: "80"}, {Name: "IP", FieldPath: "status.podIP"}, {Name: "URL", Value: "http://$(IP):$(PORT)$(NOPE)"},
 			{Name: "NODE", FieldPath: "spec.nodeName"}, {Name: "MUSTER_EPOCH", Value: "1"}, {Name: "HOME", Value: "/data"},
+			{Name: "TERM", Key: &spec.KeyRef{}}, {Name: "CPUS", Resource: &spec.ResourceRef{}},
 		},
 		Liveness: &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"get", "$(PORT)", "$(IP)"}}}},
 	}
@@ -20,7 +21,7 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 	if want := []string{"HOME=/data", "TERM=dumb", "PORT=80", "IP=127.0.0.1", "URL=http://127.0.0.1:80$(NOPE)"}; !slices.Equal(env, want) {
 		t.Errorf("%q, want %q", env, want)
 	}
-	if want := []string{"NODE", "MUSTER_EPOCH"}; !slices.Equal(missing, want) {
+	if want := []string{"NODE", "MUSTER_EPOCH", "TERM", "CPUS"}; !slices.Equal(missing, want) {
 		t.Errorf("missing %q, want %q", missing, want)
 	}
 	if ExpandProbe(sc, spec.Readiness) != nil {
