@@ -1,13 +1,11 @@
 package runner_test
 
 import (
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -15,8 +13,6 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/internal/spec"
 )
-
-func inode(info fs.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
 
 // configOf returns the runtime configuration of the pod's container, or the event that explains why it was refused.
 func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.ContainerConfig, refused string) {

@@ -782,23 +782,21 @@ func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
 		for _, s := range all {
 			b.r.Acked([]container.PodRef{{UID: s.UID, Epoch: s.Epoch}}, nil)
 		}
-		before := inodes(t, b.cfg.StateDir)
+		before := modTimes(t, b.cfg.StateDir)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		if s, err := b.r.Next(ctx, 1000); err == nil {
 			t.Errorf("%d statuses while idle", len(s))
 		}
-		if after := inodes(t, b.cfg.StateDir); !reflect.DeepEqual(before, after) {
+		if after := modTimes(t, b.cfg.StateDir); !reflect.DeepEqual(before, after) {
 			t.Error("state files were written while idle")
 		}
 	})
 }
 
-// inodes returns the inode number of each file in dir. The numbers reveal writes: a state file alternates between two inodes each
-// time it is saved.
-func inodes(t *testing.T, dir string) map[string]uint64 {
+func modTimes(t *testing.T, dir string) map[string]time.Time {
 	t.Helper()
-	all := map[string]uint64{}
+	all := map[string]time.Time{}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -808,7 +806,7 @@ func inodes(t *testing.T, dir string) map[string]uint64 {
 		if err != nil {
 			t.Fatal(err)
 		}
-		all[e.Name()] = inode(info)
+		all[e.Name()] = info.ModTime()
 	}
 	return all
 }

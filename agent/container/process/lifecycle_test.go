@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -722,18 +724,19 @@ func TestCleanupSparesSamePodOfAnotherAgent(t *testing.T) {
 
 func TestContainersKeepTimerSlack(t *testing.T) {
 	t.Parallel()
-	want, err := os.ReadFile("/proc/thread-self/timerslack_ns")
+	slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	if err != nil {
-		t.Skip("the kernel does not show timer slack")
+		t.Fatal(err)
 	}
+	want := fmt.Sprintln(slack)
 	b := newFixture(t)
 	c := b.sh("cat /proc/self/timerslack_ns; echo ready; sleep 3600")
 	b.until("the output", func() bool { return strings.HasSuffix(b.log(c.ID), "ready\n") })
-	if got := b.log(c.ID); got != string(want)+"ready\n" {
+	if got := b.log(c.ID); got != want+"ready\n" {
 		t.Errorf("container: %q, want %q", got, want)
 	}
 	r, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"cat", "/proc/self/timerslack_ns"}})
-	if err != nil || string(r.Stdout) != string(want) {
+	if err != nil || string(r.Stdout) != want {
 		t.Errorf("exec: %q, %v; want %q", r.Stdout, err, want)
 	}
 }
