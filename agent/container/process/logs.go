@@ -2,6 +2,7 @@ package process
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -204,7 +205,7 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 		}
 		moved, err := l.rotated()
 		if err != nil || !moved {
-			return supervisor.LogEntry{}, errors.Join(err, io.EOF)
+			return supervisor.LogEntry{}, cmp.Or(err, io.EOF)
 		}
 		l.part = nil
 		if err := l.advance(); err != nil {

@@ -17,7 +17,7 @@ import (
 // VolumeUsage implements container.Runtime. Files more than 256 directories deep are not counted.
 func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
 	p := r.lookup(ref.UID)
-	if p == nil || p.ref != ref || !validVolume(volume) {
+	if p == nil || p.ref != ref || !validVolume(volume) || !p.isReady() {
 		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
 	}
 	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
