@@ -372,7 +372,7 @@ func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
 		c.add(at+".resource", NotSupported, r.Resource, `supported values: "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"`)
 	}
 	if validDivisors != nil && r.DivisorMilli != 0 && !slices.Contains(validDivisors, r.DivisorMilli) {
-		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1E, 1Ki, 1Mi … 1Ei for memory")
+		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory")
 	}
 }
 
