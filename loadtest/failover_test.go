@@ -120,7 +120,7 @@ func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 	cfg := FailoverConfig{Agents: 3, Rounds: 1}
 	all, err := cfg, hosts.CheckSupport()
 	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
-		t.Errorf("%v, kinds %v, hosts.Possible: %v", problem, all.Kinds, err)
+		t.Errorf("%v, kinds %v, hosts.CheckSupport: %v", problem, all.Kinds, err)
 	}
 	cfg.Kinds = []string{LossCut}
 	if problem := cfg.check(); !errors.Is(problem, err) {

@@ -80,7 +80,7 @@ func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	if _, err := ingest(ctx, cfg, func(IngestProgress) { cancel() }); !errors.Is(err, ErrNoData) {
-		t.Errorf("before the first: %v, want ErrNothing", err)
+		t.Errorf("before the first: %v, want ErrNoData", err)
 	}
 	if left, err := os.ReadDir(cfg.TempDir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)

@@ -278,7 +278,7 @@ func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
 	cfg.Warmup = time.Hour
 	ctx, cancel := context.WithCancel(t.Context())
 	if _, err := start(ctx, cfg, func(Progress) { cancel() }); !errors.Is(err, ErrNoData) {
-		t.Errorf("%v, want ErrNothing", err)
+		t.Errorf("%v, want ErrNoData", err)
 	}
 }
 

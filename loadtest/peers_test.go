@@ -120,7 +120,7 @@ func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
 		"", "before\n", PeersBegin + "\n", PeersEnd + "\n" + PeersBegin + "\n", place + place, PeersBegin + PeersEnd,
 	} {
 		if got, err := Insert([]byte(document), "new"); !errors.Is(err, ErrNoMarkers) || got != nil {
-			t.Errorf("%q: %q, %v, want ErrNoPlace", document, got, err)
+			t.Errorf("%q: %q, %v, want ErrNoMarkers", document, got, err)
 		}
 	}
 }
