@@ -344,7 +344,7 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 
 func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	f := aCluster()
-	f.cut = 2
+	f.watchesToBreak = 2
 	s := newShell(t, f)
 	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=Ready", "pod/web2", "--timeout", "15s") }()
@@ -353,7 +353,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	for cuts := 2; cuts > 0; <-tick.C {
 		f.setPod(webPod("unrelated", "n1", true)) // the fake server disconnects a watch only when a pod changes
 		f.mu.Lock()
-		cuts = f.cut
+		cuts = f.watchesToBreak
 		f.mu.Unlock()
 	}
 	f.setPod(webPod("web2", "n2", true))

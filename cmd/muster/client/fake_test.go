@@ -79,8 +79,8 @@ type fake struct {
 	changed chan struct{}
 	// calls records the requests of all unary calls and of WatchProbeResults.
 	calls []proto.Message
-	// cut is the number of watches to break, as if the coordinator had restarted.
-	cut int
+	// watchesToBreak is the number of watches to break, as if the coordinator had restarted.
+	watchesToBreak int
 	// conflicts is the number of UpdatePod calls that will still fail with a revision conflict.
 	conflicts int
 	wg        sync.WaitGroup
@@ -282,8 +282,8 @@ func watched[T proto.Message](
 	for first := true; ; first = false {
 		f.mu.Lock()
 		now, revision, changed := read(), f.revision, f.changed
-		if !first && f.cut > 0 {
-			f.cut--
+		if !first && f.watchesToBreak > 0 {
+			f.watchesToBreak--
 			f.mu.Unlock()
 			return status.Error(codes.Unavailable, "the coordinator is stopping")
 		}
@@ -425,7 +425,7 @@ func (s podServer) UpdatePod(_ context.Context, r *musterv1.UpdatePodRequest) (*
 		return nil, withReason(codes.Aborted, "pod "+key+": revision changed", "REVISION_CONFLICT")
 	case old == nil:
 	case proto.Equal(old.GetSpec(), wanted.GetSpec()):
-		if sameMarks(old.GetMeta(), m) {
+		if sameLabelsAndAnnotations(old.GetMeta(), m) {
 			return &musterv1.UpdatePodResponse{Pod: old, Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED}, nil
 		}
 		p := proto.CloneOf(old)
@@ -459,7 +459,7 @@ func (s podServer) UpdatePod(_ context.Context, r *musterv1.UpdatePodRequest) (*
 	return &musterv1.UpdatePodResponse{Pod: wanted, Result: result}, nil
 }
 
-func sameMarks(a, b *musterv1.ObjectMeta) bool {
+func sameLabelsAndAnnotations(a, b *musterv1.ObjectMeta) bool {
 	return maps.Equal(a.GetLabels(), b.GetLabels()) && maps.Equal(a.GetAnnotations(), b.GetAnnotations())
 }
 

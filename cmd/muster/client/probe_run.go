@@ -48,7 +48,7 @@ a loopback address. The exit status is 1 if a probe fails.`,
 }
 
 // parseProbeHost parses the value of --address. The second result is true for "localhost" and for loopback addresses.
-func parseProbeHost(address string) (host string, here bool, err error) {
+func parseProbeHost(address string) (host string, loopback bool, err error) {
 	host = address
 	if bare, ok := strings.CutPrefix(address, "["); ok {
 		host, ok = strings.CutSuffix(bare, "]")
@@ -78,7 +78,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	if len(r.files) == 0 {
 		return cli.Usagef("-f is required: a file, a directory, or - for stdin")
 	}
-	host, here, err := parseProbeHost(r.address)
+	host, loopback, err := parseProbeHost(r.address)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 			}
 		}
 	}
-	tried, failed, err := o.runTrials(ctx, trials, host, here)
+	tried, failed, err := o.runTrials(ctx, trials, host, loopback)
 	switch {
 	case err != nil:
 		return err
@@ -161,11 +161,11 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 }
 
 // runTrials runs each probe once, in sequence, and prints the results.
-func (o *options) runTrials(ctx context.Context, trials []trial, host string, here bool) (tried, failed int, err error) {
+func (o *options) runTrials(ctx context.Context, trials []trial, host string, loopback bool) (tried, failed int, err error) {
 	show := o.trialLines(trials)
 	warned := false
 	for _, t := range trials {
-		if t.probe.Exec != nil && !here {
+		if t.probe.Exec != nil && !loopback {
 			fmt.Fprintf(o.env.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object,
 				t.container.Name, t.kind, host)
 			continue
