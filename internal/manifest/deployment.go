@@ -10,7 +10,7 @@ func mapDeployment(m *Mapper, d *spec.Deployment) {
 
 func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
 	if !m.Field("replicas", &s.Replicas) && !m.encoding() {
-		s.Replicas, m.decoder.object.AnyReplicas = 1, true
+		s.Replicas, m.decoder.object.ReplicasOmitted = 1, true
 	}
 	m.emit(JSON{"replicas": 0})
 	mapSelector(m.Object("selector"), &s.Selector)

@@ -152,8 +152,8 @@ func isAccepted(key string, v reflect.Value) bool {
 
 // isVolumeSource reports whether the first field path is a volume's unsupported source, and the second is that volume's
 // hostPath.path. Validation reports a missing hostPath for such a volume. The caller drops that misleading error.
-func isVolumeSource(found, missed string) bool {
-	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
-	rest, of := strings.CutPrefix(found, volume+".")
+func isVolumeSource(sourcePath, hostPath string) bool {
+	volume, ok := strings.CutSuffix(hostPath, ".hostPath.path")
+	rest, of := strings.CutPrefix(sourcePath, volume+".")
 	return ok && of && trailingIndex.MatchString(volume) && !strings.HasPrefix(rest, "hostPath") && rest != "name"
 }

@@ -62,8 +62,8 @@ type Object struct {
 	// Value is the decoded object, such as a *spec.Pod. Defaults are not applied yet, so the namespace may be empty. Value is nil
 	// if the object is invalid (see [Object.Failed]) or if muster ignores its kind.
 	Value spec.Object
-	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
-	AnyReplicas bool
+	// ReplicasOmitted is set if the manifest of a Deployment omits spec.replicas.
+	ReplicasOmitted bool
 	// Errors lists the errors and warnings with their Kubernetes field paths.
 	//
 	// A manifest of kind List reports at most MaxErrors errors in total. Errors may therefore be empty for an invalid item of a

@@ -161,7 +161,7 @@ func unmarshalError(t reflect.Type, err error) string {
 
 // describe returns the value to show in an error message, and the name of the value's JSON type. For objects and lists, the
 // returned value is nil.
-func describe(v any) (value any, is string) {
+func describe(v any) (value any, typeName string) {
 	switch v := v.(type) {
 	case map[string]any:
 		return nil, "an object"

@@ -149,7 +149,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			return nil, false, err
 		}
 		f.Value.ObjectMeta().Namespace = namespace
-		if x.value = x.kind.declared.ToProto(f.Value); f.AnyReplicas {
+		if x.value = x.kind.declared.ToProto(f.Value); f.ReplicasOmitted {
 			x.value.(*musterv1.Deployment).Spec.Replicas = nil
 		}
 		objects = append(objects, x)
