@@ -67,8 +67,8 @@ func (a *address) update(local netip.Addr) bool {
 // The node keeps its address while the network interface with that address is connected. A different local address alone is no
 // reason to switch, because a machine may reach each coordinator from a different address. The node never switches to a loopback
 // address, which other nodes cannot reach. It also never switches between IPv4 and IPv6.
-func shouldFollow(now, local netip.Addr, connected bool) bool {
-	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == now.Is4()
+func shouldFollow(current, local netip.Addr, connected bool) bool {
+	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == current.Is4()
 }
 
 // Run polls the machine's addresses until ctx ends. It notifies the channel a.lost when the node's address disappears.

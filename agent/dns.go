@@ -40,7 +40,7 @@ func (a *Agent) dnsAddress() string {
 
 // resolvConf returns a function that generates a pod's /etc/resolv.conf. The last argument provides the node's own resolv.conf.
 // It is usually dns.NodeResolv.
-func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
+func resolvConf(server *dns.Server, podNet *hostgw.Network, nodeResolv func(ownNetwork bool) string) func(*spec.Pod) string {
 	return func(p *spec.Pod) string {
 		at := ""
 		switch bound := server.Bound(); {
@@ -49,6 +49,6 @@ func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork
 		case bound.Port() == dns.Port:
 			at = bound.Addr().String()
 		}
-		return dns.ResolvConf(p, at, node(podNet != nil && !p.Spec.HostNetwork))
+		return dns.ResolvConf(p, at, nodeResolv(podNet != nil && !p.Spec.HostNetwork))
 	}
 }

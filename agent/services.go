@@ -87,8 +87,8 @@ func onOtherMachine(e spec.Endpoint) bool {
 	if err != nil || ip.IsLoopback() {
 		return false
 	}
-	here, _ := localaddr.Find(ip)
-	return !here
+	local, _ := localaddr.Find(ip)
+	return !local
 }
 
 // leave removes the proxy rules after the node was deleted. If the node has a loopback address, the rules stay, because other
