@@ -43,7 +43,7 @@ func TestFollowStreamsAttemptsUntilClientLeaves(t *testing.T) {
 			a.GetKind() != musterv1.ProbeKind_PROBE_KIND_READINESS {
 			t.Errorf("%v", a)
 		}
-		close(w.unwanted)
+		close(w.clientGone)
 		synctest.Wait()
 		select {
 		case <-w.unfollowed:

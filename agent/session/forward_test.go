@@ -113,7 +113,7 @@ func TestPortForwardClosesWhenClientLeaves(t *testing.T) {
 		}
 	}, func(w *world) {
 		w.link(1).send(askForward(1, "u1"))
-		close(w.unwanted)
+		close(w.clientGone)
 		synctest.Wait()
 		select {
 		case <-ended:

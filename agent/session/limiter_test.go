@@ -47,7 +47,7 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 			!got[1].GetLive() || !got[1].GetAllowed() {
 			t.Errorf("then: %v", got)
 		}
-		if w.cutOff != 0 {
+		if w.disconnects != 0 {
 			t.Error("disconnected while the session is open")
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{
@@ -57,7 +57,7 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}})
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
-		cutOff, links, delivered := w.cutOff, len(w.links), len(w.permits)
+		cutOff, links, delivered := w.disconnects, len(w.links), len(w.permits)
 		w.mu.Unlock()
 		if cutOff != 1 || links != 2 || delivered != 1 {
 			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, delivered)

@@ -28,10 +28,10 @@ const maxNetworkNodes = 1 << 16
 // networkParts builds a Network value from the coordinator's updates. The first update has the complete state, and later ones
 // have changes. One update may span several messages.
 type networkParts struct {
-	own, pool netip.Prefix
-	nodes     map[string]spec.NetworkNode
-	began     bool // a message with the Full flag has arrived
-	open      bool // more messages of the current update will follow
+	podCIDR, clusterCIDR netip.Prefix
+	nodes                map[string]spec.NetworkNode
+	began                bool // a message with the Full flag has arrived
+	open                 bool // more messages of the current update will follow
 }
 
 // gather applies one part of a network update, and reports whether it was the last part.
@@ -43,10 +43,10 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 		return false, errors.New("network: an update arrived before the full sync")
 	}
 	p.open = pb.GetMore()
-	if p.own, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
+	if p.podCIDR, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
 		return false, err
 	}
-	if p.pool, err = prefix("cluster_cidr", pb.GetClusterCidr()); err != nil {
+	if p.clusterCIDR, err = prefix("cluster_cidr", pb.GetClusterCidr()); err != nil {
 		return false, err
 	}
 	for _, name := range pb.GetRemoved() {
@@ -78,7 +78,7 @@ func prefix(field, text string) (netip.Prefix, error) {
 }
 
 func (p *networkParts) network() Network {
-	n := Network{PodCIDR: p.own, ClusterCIDR: p.pool}
+	n := Network{PodCIDR: p.podCIDR, ClusterCIDR: p.clusterCIDR}
 	for _, name := range slices.Sorted(maps.Keys(p.nodes)) {
 		n.Nodes = append(n.Nodes, p.nodes[name])
 	}

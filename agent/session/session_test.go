@@ -59,8 +59,8 @@ type world struct {
 	renewed  []time.Time
 	answers  map[uint64][]*agentv1.AnswerRequest
 	answered map[uint64]error
-	// unwanted is closed to simulate clients that disconnect before the response is complete.
-	unwanted chan struct{}
+	// clientGone is closed to simulate clients that disconnect before the response is complete.
+	clientGone chan struct{}
 	// stuck keeps the coordinator from reading its Connect streams.
 	stuck bool
 
@@ -92,10 +92,10 @@ type world struct {
 	// unfollowed is closed when Follow returns.
 	unfollowed chan struct{}
 	// permits records the restart permits that the agent has received.
-	permits    [][]spec.RestartPermit
-	allReports []spec.RestartReport
-	restarts   chan []spec.RestartReport
-	cutOff     int
+	permits     [][]spec.RestartPermit
+	allReports  []spec.RestartReport
+	restarts    chan []spec.RestartReport
+	disconnects int
 }
 
 func (w *world) Hello() (int64, error) {
@@ -133,7 +133,7 @@ func (w *world) SetRestartPermits(all []spec.RestartPermit) {
 func (w *world) Disconnected() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cutOff++
+	w.disconnects++
 }
 
 func (w *world) LocalPods(context.Context) []spec.LocalPod { return w.holds }
@@ -244,7 +244,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
-			t: t, answers: map[uint64][]*agentv1.AnswerRequest{}, answered: map[uint64]error{}, unwanted: make(chan struct{}),
+			t: t, answers: map[uint64][]*agentv1.AnswerRequest{}, answered: map[uint64]error{}, clientGone: make(chan struct{}),
 			statuses: make(chan []spec.ReportedStatus), events: make(chan []spec.Event), reopen: make(chan struct{}, 1),
 			moved: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 			restarts: make(chan []spec.RestartReport),
@@ -387,7 +387,7 @@ func (w *world) Answer(stream agentv1.AgentService_AnswerServer) error {
 			return stream.SendAndClose(&agentv1.AnswerResponse{})
 		}
 		return err
-	case <-w.unwanted:
+	case <-w.clientGone:
 		go func() { <-received }()
 		return status.Error(codes.Canceled, "the client has left")
 	}
@@ -420,7 +420,7 @@ func (w *world) Interact(stream agentv1.AgentService_InteractServer) error {
 	select {
 	case <-received:
 		return nil
-	case <-w.unwanted:
+	case <-w.clientGone:
 		return status.Error(codes.Canceled, "the client has left")
 	}
 }
@@ -1079,7 +1079,7 @@ func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 			t.Fatal("the log stream ended early")
 		default:
 		}
-		close(w.unwanted)
+		close(w.clientGone)
 		synctest.Wait()
 		select {
 		case <-ended:
@@ -1176,7 +1176,7 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 	}, func(w *world) {
 		w.link(1).send(askExec(1, "u1", &agentv1.ExecAsk{Command: []string{"x"}, Stdin: true}))
 		synctest.Wait()
-		close(w.unwanted)
+		close(w.clientGone)
 		synctest.Wait()
 		select {
 		case <-ended:
