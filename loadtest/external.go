@@ -156,12 +156,12 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("get the coordinator's status: %w", err)
 	}
-	met := &ExternalCoordinator{Server: f.target.Server, Version: r.GetVersion()}
+	external := &ExternalCoordinator{Server: f.target.Server, Version: r.GetVersion()}
 	if f.metrics, err = newMetricsClient(&f.target, r.GetAddresses()); err == nil {
 		_, err = f.metrics.usage(ctx)
 	}
 	if err != nil {
-		f.metrics, met.Unmeasured = nil, err.Error()
+		f.metrics, external.Unmeasured = nil, err.Error()
 	}
 	nodes := map[string]bool{}
 	for i := range f.job.Agents {
@@ -190,7 +190,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 		return fmt.Errorf("pod %s/%s already exists: the test needs this namespace to be empty",
 			testNamespace, pods.GetPods()[0].GetMeta().GetName())
 	}
-	return f.send(fleetMessage{External: met})
+	return f.send(fleetMessage{External: external})
 }
 
 // taintNodes taints each simulated node and then raises its capacity. The nodes start with a capacity of 0, so that they receive

@@ -129,8 +129,8 @@ type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
-	// bound is when the test first saw the pod's current binding, on the monotonic clock.
-	bound time.Duration
+	// boundAt is when the test first saw the pod's current binding, on the monotonic clock.
+	boundAt time.Duration
 	// readyAt is when the test first saw the pod Ready on its current node, on the monotonic clock. It is 0 until then.
 	readyAt time.Duration
 	journal journal
@@ -314,7 +314,7 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 		f.pods[uid] = w
 	}
 	if p.GetEpoch() != w.epoch {
-		w.epoch, w.node, w.bound, w.readyAt = p.GetEpoch(), p.GetNode(), at, 0
+		w.epoch, w.node, w.boundAt, w.readyAt = p.GetEpoch(), p.GetNode(), at, 0
 	}
 	w.ready = slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
 		return c.GetType() == "Ready" && c.GetStatus() == "True"
@@ -444,23 +444,23 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		started time.Duration
 	}
 	var moves []*moving
-	first := func() {
+	onFault := func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, p := range f.pods {
 			if p.node == node {
-				p.journal.began = nil
+				p.journal.firstEntries = nil
 				moves = append(moves, &moving{watchedPod: p, was: p.epoch, doubled: len(p.journal.overlapping)})
 			}
 		}
 		f.lost, f.detectedAt, begun = node, 0, monotonic()
 	}
-	lose, undo := f.machines.Kill, f.machines.Boot
+	inject, undo := f.machines.Kill, f.machines.Boot
 	switch kind {
 	case LossHang:
-		lose, undo = f.machines.Hang, f.machines.Wake
+		inject, undo = f.machines.Hang, f.machines.Wake
 	case LossCut:
-		lose, undo = f.machines.Cut, f.machines.Heal
+		inject, undo = f.machines.Cut, f.machines.Heal
 	}
 	restore, err := f.speedUpWrites(node)
 	defer restore()
@@ -471,7 +471,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err != nil {
 		return nil, err
 	}
-	if err := lose(ctx, node, first); err != nil {
+	if err := inject(ctx, node, onFault); err != nil {
 		return nil, fmt.Errorf("%s %s: %w", kind, node, err)
 	}
 	err = f.waitFor(ctx, moveTimeout, "the pods of "+node+" run elsewhere", func() (string, error) {
@@ -480,12 +480,12 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 			if err := m.journal.read(); err != nil {
 				return "", err
 			}
-			for _, b := range m.journal.began {
+			for _, b := range m.journal.firstEntries {
 				if b.epoch > m.was && m.started == 0 {
 					m.started = b.at
 				}
 			}
-			m.journal.began = nil
+			m.journal.firstEntries = nil
 			if m.epoch == m.was || m.started == 0 || !m.ready {
 				pending = append(pending, m.name)
 			}
@@ -508,7 +508,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	f.lost = ""
 	for _, m := range moves {
 		loss.Moves = append(loss.Moves, Move{
-			Pod: m.name, Class: m.class, To: m.node, Bound: since(m.bound), Started: since(m.started), Ready: since(m.readyAt),
+			Pod: m.name, Class: m.class, To: m.node, Bound: since(m.boundAt), Started: since(m.started), Ready: since(m.readyAt),
 		})
 	}
 	f.mu.Unlock()

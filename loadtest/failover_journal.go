@@ -78,8 +78,8 @@ type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// began contains each instance's first journal entry. The caller clears the slice after reading it.
-	began []journalEntry
+	// firstEntries contains each instance's first journal entry. The caller clears the slice after reading it.
+	firstEntries []journalEntry
 }
 
 // add processes the next line that the pod wrote. If a newer instance or a higher epoch has already appeared, two instances ran
@@ -89,7 +89,7 @@ func (w *overlapDetector) add(l journalEntry) {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
 	}
 	if l.instance != w.last.instance && !w.seen[l.instance] {
-		w.began = append(w.began, l)
+		w.firstEntries = append(w.firstEntries, l)
 	} else if l.instance != w.last.instance {
 		w.overlapping[l.instance] = true
 	}

@@ -36,7 +36,7 @@ func TestDetectsOverlappingInstances(t *testing.T) {
 		for _, l := range tc.lines {
 			w.add(l)
 		}
-		for _, b := range w.began {
+		for _, b := range w.firstEntries {
 			began = append(began, b.instance)
 		}
 		if !slices.Equal(began, tc.began) || len(w.overlapping) != tc.double {
@@ -66,8 +66,8 @@ func TestJournalReadsCompleteLinesAndRejectsMalformedOnes(t *testing.T) {
 		text  string
 		began int
 	}{{"1 7 10\n1 7", 1}, {" 20\n", 1}, {"2 8 30\n", 2}, {strings.Repeat("2 8 40\n", 20000), 2}} {
-		if err := write(step.text); err != nil || len(j.began) != step.began || len(j.overlapping) != 0 {
-			t.Errorf("%.20q: %v, began %v, doubled %v", step.text, err, j.began, j.overlapping)
+		if err := write(step.text); err != nil || len(j.firstEntries) != step.began || len(j.overlapping) != 0 {
+			t.Errorf("%.20q: %v, began %v, doubled %v", step.text, err, j.firstEntries, j.overlapping)
 		}
 	}
 	if err := write("junk\n"); err == nil {

@@ -423,11 +423,11 @@ func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
 // ifKnown returns &figure, or nil if the first argument is negative. A negative measurement means "unknown".
-func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
-	if of < 0 {
+func ifKnown[N int64 | time.Duration, T any](raw N, value T) *T {
+	if raw < 0 {
 		return nil
 	}
-	return &figure
+	return &value
 }
 
 // knownMedian returns the median and the range of one measurement across all runs. Both are nil if the measurement is unknown in any run.

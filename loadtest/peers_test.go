@@ -174,10 +174,10 @@ func TestProcessCPUTimeMatchesRusage(t *testing.T) {
 	for n := 0; time.Now().Before(end); n++ {
 		_ = strconv.Itoa(n)
 	}
-	supervisor := selfCPUTime()
+	want := selfCPUTime()
 	got, err := processCPUTime(os.Getpid())
-	if err != nil || got < supervisor-5*time.Millisecond || got > supervisor+time.Second {
-		t.Errorf("%v, %v; getrusage reports %v", got, err, supervisor)
+	if err != nil || got < want-5*time.Millisecond || got > want+time.Second {
+		t.Errorf("%v, %v; getrusage reports %v", got, err, want)
 	}
 	if _, err := processCPUTime(1 << 22); err == nil {
 		t.Error("there is no such process")

@@ -113,7 +113,7 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 //   - run: the label value that marks the node as part of this test (see simulatedLabel).
 //   - admitted: whether the agent accepts pods from the start, without a call to its admit method.
 //   - guard: the address of the node's guard. It may be empty.
-func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
+func newSimulatedAgent(node, testLabel string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
@@ -126,7 +126,7 @@ func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, serv
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
 		Runtimes:  []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
-		Labels: map[string]string{simulatedLabel: run},
+		Labels: map[string]string{simulatedLabel: testLabel},
 	}
 	if admitted {
 		a.capacity = a.maxPods
