@@ -268,9 +268,9 @@ func TestTokenNeverExceedsItsUses(t *testing.T) {
 		s := &flaky{Store: memory.New(), every: rapid.IntRange(2, 6).Draw(rt, "every")}
 		a, _ := authority(t, s)
 		tok := token(t, a, identity.RoleNode, time.Hour, uses)
-		s.on.Lock()
+		s.mu.Lock()
 		s.broken = true
-		s.on.Unlock()
+		s.mu.Unlock()
 		var wg sync.WaitGroup
 		errs := make([]error, len(csrs))
 		for i, csr := range csrs {
@@ -295,17 +295,17 @@ func TestTokenNeverExceedsItsUses(t *testing.T) {
 // flaky is a store that returns ErrUnknown for some writes. It applies half of those writes.
 type flaky struct {
 	Store
-	on     sync.Mutex
+	mu     sync.Mutex
 	broken bool
 	every  int
 	n      int
 }
 
 func (f *flaky) Commit(ctx context.Context, t store.Txn) (int64, error) {
-	f.on.Lock()
+	f.mu.Lock()
 	f.n++
 	n, broken := f.n, f.broken
-	f.on.Unlock()
+	f.mu.Unlock()
 	if broken && n%f.every == 0 {
 		if n%(2*f.every) == 0 {
 			_, _ = f.Store.Commit(ctx, t)
