@@ -44,9 +44,9 @@ type GuardResult struct {
 // QueryGuard reads the status of the guard at HOST:PORT over TCP, with a timeout of 400 ms. It retries a refused connection once,
 // after 200 ms.
 func QueryGuard(ctx context.Context, address string) GuardResult {
-	sign := queryGuardOnce(ctx, address)
-	if sign.State != GuardRefused {
-		return sign
+	result := queryGuardOnce(ctx, address)
+	if result.State != GuardRefused {
+		return result
 	}
 	select {
 	case <-ctx.Done():

@@ -27,15 +27,15 @@ const maxLines = 10
 
 // admit reports whether the rate limit allows another line. For the first line of a new minute, it also returns the number of
 // lines that were suppressed in the previous minute.
-func (w *logWriter) admit(now time.Time) (ok bool, left int) {
+func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now.Sub(w.minute) >= time.Minute {
-		left = max(0, w.lines-maxLines)
+		suppressed = max(0, w.lines-maxLines)
 		w.minute, w.lines = now, 0
 	}
 	w.lines++
-	return w.lines <= maxLines, left
+	return w.lines <= maxLines, suppressed
 }
 
 func (w *logWriter) Write(line []byte) (int, error) {
@@ -62,11 +62,11 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	}
 	attrs := []any{"says", strings.TrimPrefix(text, "memberlist: ")}
 	if level > slog.LevelDebug {
-		ok, left := w.admit(time.Now())
+		ok, suppressed := w.admit(time.Now())
 		if !ok {
 			level = slog.LevelDebug
-		} else if left > 0 {
-			attrs = append(attrs, "left_out", left)
+		} else if suppressed > 0 {
+			attrs = append(attrs, "left_out", suppressed)
 		}
 	}
 	w.log.Log(context.Background(), level, "gossip", attrs...)

@@ -284,15 +284,15 @@ func (m *Membership) Rejoin() {
 // This member may have restarted at a new address. Peers reject that address until they have declared the old one dead. So
 // keepJoined repeats even a successful join for about 30 s, with backoff.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
-	pause, saw := minRejoin, false
+	pause, seedWasAlive := minRejoin, false
 	for {
 		seeds := m.seeds()
-		sees := m.hasLiveSeed(seeds)
-		if saw && !sees {
+		seedAlive := m.hasLiveSeed(seeds)
+		if seedWasAlive && !seedAlive {
 			pause = minRejoin
 		}
-		saw = sees
-		if !sees || pause < maxRejoin {
+		seedWasAlive = seedAlive
+		if !seedAlive || pause < maxRejoin {
 			rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
 			seeds = seeds[:min(len(seeds), maxSeeds)]
 			if _, err := list.Join(seeds); err != nil {
