@@ -25,8 +25,8 @@ type dryRunner struct {
 const feasibilityTTLFactor = 10
 
 // nodes returns the current nodes as input for pod placement. It treats the given pods as if they had already left their nodes.
-func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
-	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, leave) })
+func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
+	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, omit) })
 	return nodes
 }
 

@@ -17,7 +17,7 @@ type nodeCache struct {
 
 // nodes returns all nodes as input for package placement. It omits the given pods from their nodes. The caller may modify the
 // returned nodes, but not the slices and maps inside them.
-func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placement.Node {
+func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placement.Node {
 	if s.index != index {
 		s.index, s.byName = index, map[string]placement.Node{}
 	}
@@ -32,7 +32,7 @@ func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placeme
 		clear(index.DirtyNodes)
 	}
 	leaving := map[string]map[spec.ObjectName]bool{}
-	for _, name := range leave {
+	for _, name := range omit {
 		p := index.Pod(name)
 		if p == nil || p.Node() == "" {
 			continue

@@ -200,7 +200,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 			t.wake.Notify()
 		})
 		asking.Go(func() {
-			asked := t.deps.AskWitnesses(ctx, q, func(w failover.Witness) {
+			responded := t.deps.AskWitnesses(ctx, q, func(w failover.Witness) {
 				t.mu.Lock()
 				w.At = t.cfg.Now()
 				check.witnesses[w.Member] = w
@@ -208,8 +208,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 				t.wake.Notify()
 			})
 			t.mu.Lock()
-			check.responded = asked
-			if asked >= witnesses && !frozen {
+			check.responded = responded
+			if responded >= witnesses && !frozen {
 				// All chosen witnesses have responded. Reports from earlier checks may still claim that the node is alive. Drop
 				// those reports, because they would only delay the verdict.
 				maps.DeleteFunc(check.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })

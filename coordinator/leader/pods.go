@@ -25,23 +25,23 @@ type candidate struct {
 // returns the time at which it must run again.
 func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	var candidates []candidate
-	var over []*fleet.Pod
+	var ending []*fleet.Pod
 	var ends []store.Txn
 	for _, p := range t.index.Unsettled(t.plan.Evacuate) {
 		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOldBinding(p)...)
 			}
-			over, ends = append(over, p), append(ends, *txn)
+			ending, ends = append(ending, p), append(ends, *txn)
 			continue
 		}
 		extraTxn, ok := t.mayLeave(now, p)
 		switch {
 		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
-			over, ends = append(over, p), append(ends, removeTxn(p))
+			ending, ends = append(ending, p), append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
-			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
+			ending, ends = append(ending, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case p.RunsOnce() && p.Binding != nil:
 			// A pod with restartPolicy Never must not move to another node. It may have started since its agent last reported.
 			if !t.restoring {
@@ -59,8 +59,8 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 		}
 	}
 	for i, w := range t.commitAll(ends) {
-		if !t.writeFailed(w.err, "end the binding of pod "+over[i].Key().String()) {
-			t.beginVoluntaryMove(now, over[i])
+		if !t.writeFailed(w.err, "end the binding of pod "+ending[i].Key().String()) {
+			t.beginVoluntaryMove(now, ending[i])
 		}
 	}
 	return t.bind(now, v, candidates)
@@ -107,14 +107,14 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
 	why := p.StayReason()
-	switch is := p.Binding.Class; {
-	case is == spec.Fenced && (why == "" || accepted || p.Deleting()):
+	switch boundClass := p.Binding.Class; {
+	case boundClass == spec.Fenced && (why == "" || accepted || p.Deleting()):
 		revision, ok := t.sealers[p.Node()].Expired(now)
 		extraTxn.If = []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}
 		return extraTxn, ok
 	case accepted:
 		return extraTxn, true
-	case why == "" || is == spec.Fast && p.Deleting():
+	case why == "" || boundClass == spec.Fast && p.Deleting():
 		extraTxn.Then = keepOldBinding(p)
 		return extraTxn, true
 	}

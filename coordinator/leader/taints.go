@@ -71,16 +71,16 @@ func tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.T
 		if !noExecute(has) {
 			continue
 		}
-		may := time.Duration(0)
+		tolerated := time.Duration(0)
 		if i := slices.IndexFunc(tolerations, func(t spec.Toleration) bool { return t.Tolerates(&has) }); i >= 0 {
 			seconds := tolerations[i].Seconds
 			if seconds == nil {
 				continue
 			}
-			may = time.Duration(min(max(*seconds, 0), int64(maxToleration/time.Second))) * time.Second
+			tolerated = time.Duration(min(max(*seconds, 0), int64(maxToleration/time.Second))) * time.Second
 		}
-		if forever || may < left {
-			taint, left, forever = has, may, false
+		if forever || tolerated < left {
+			taint, left, forever = has, tolerated, false
 		}
 	}
 	return taint, left, forever
