@@ -22,7 +22,7 @@ import (
 // Machines is the cluster of the failover load test. The test can kill, pause, disconnect and restore its nodes. The servers run
 // on loopback or on simulated hosts. Machines is not safe for concurrent use.
 type Machines struct {
-	d       *Cluster
+	cluster *Cluster
 	join    string
 	conn    *grpc.ClientConn
 	drained sync.WaitGroup
@@ -33,7 +33,7 @@ type Machines struct {
 // startedAgent is an agent process and its start time.
 type startedAgent struct {
 	*child
-	at time.Time
+	startedAt time.Time
 }
 
 // maxConcurrentStarts returns how many agents may start at the same time. The limit leaves enough CPU for the agents that are
@@ -49,46 +49,46 @@ func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Machines{d: d, agents: map[string]startedAgent{}}, nil
+	return &Machines{cluster: d, agents: map[string]startedAgent{}}, nil
 }
 
 // Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
 // after an error. Stop closes the connection.
 func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	m.drained.Go(func() { // ignore server exits, which are expected in this test
-		for range m.d.exited {
+		for range m.cluster.exited {
 		}
 	})
-	if len(m.d.cfg.Host) > 0 {
+	if len(m.cluster.cfg.Host) > 0 {
 		names := []string{"coordinator"}
-		for i := range m.d.cfg.Nodes {
+		for i := range m.cluster.cfg.Nodes {
 			names = append(names, nodeName(i))
 		}
 		var err error
-		if m.d.hosts, err = hosts.New(m.d.cfg.Host, names...); err != nil {
+		if m.cluster.hosts, err = hosts.New(m.cluster.cfg.Host, names...); err != nil {
 			return nil, err
 		}
 	}
-	addresses, err := m.d.startCoordinator(ctx)
+	addresses, err := m.cluster.startCoordinator(ctx)
 	if err != nil {
 		return nil, err
 	}
 	m.join = addresses.Listen
-	target, err := m.d.writeContext()
+	target, err := m.cluster.writeContext()
 	if err != nil {
 		return nil, err
 	}
 	if m.conn, err = target.Dial(m.dialer()...); err != nil {
 		return nil, err
 	}
-	token, err := m.d.createToken(ctx, musterv1.NewClusterServiceClient(m.conn))
+	token, err := m.cluster.createToken(ctx, musterv1.NewClusterServiceClient(m.conn))
 	if err != nil {
 		return nil, err
 	}
 	nodes := musterv1.NewNodeServiceClient(m.conn)
-	for i := range m.d.cfg.Nodes {
+	for i := range m.cluster.cfg.Nodes {
 		if before := i - maxConcurrentStarts(); before >= 0 {
-			if err := m.d.waitForNode(ctx, nodes, m.d.children[1+before]); err != nil {
+			if err := m.cluster.waitForNode(ctx, nodes, m.cluster.children[1+before]); err != nil {
 				return nil, err
 			}
 		}
@@ -96,17 +96,17 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 			return nil, err
 		}
 	}
-	return m.conn, m.d.waitForNodes(ctx, nodes)
+	return m.conn, m.cluster.waitForNodes(ctx, nodes)
 }
 
 // dialer returns gRPC options that dial from inside the coordinator's simulated host, because this process has no route to that
 // host. It returns nil if the servers use loopback.
 func (m *Machines) dialer() []grpc.DialOption {
-	if m.d.hosts == nil {
+	if m.cluster.hosts == nil {
 		return nil
 	}
 	return []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (conn net.Conn, err error) {
-		err = m.d.hosts.Do("coordinator", func() (err error) {
+		err = m.cluster.hosts.Do("coordinator", func() (err error) {
 			conn, err = (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 			return err
 		})
@@ -115,16 +115,16 @@ func (m *Machines) dialer() []grpc.DialOption {
 }
 
 func (m *Machines) start(node, token string) error {
-	if err := m.d.startAgent(node, m.join, token); err != nil {
+	if err := m.cluster.startAgent(node, m.join, token); err != nil {
 		return err
 	}
-	m.agents[node] = startedAgent{m.d.children[len(m.d.children)-1], time.Now()}
+	m.agents[node] = startedAgent{m.cluster.children[len(m.cluster.children)-1], time.Now()}
 	return nil
 }
 
 // nodeProcesses returns the processes of a node, in the order in which they should be killed.
 func (m *Machines) nodeProcesses(node string) ([]process, error) {
-	dir := m.d.dir(node)
+	dir := m.cluster.dir(node)
 	return findProcesses(singleDir(dir), dir)
 }
 
@@ -200,15 +200,15 @@ func (m *Machines) Wake(node string) error {
 
 // Cut calls onFault and then disconnects a node from the network. Its processes keep running. Cut requires Config.Host.
 func (m *Machines) Cut(_ context.Context, node string, onFault func()) error {
-	if m.d.hosts == nil {
+	if m.cluster.hosts == nil {
 		return fmt.Errorf("%s has no separate network", node)
 	}
 	onFault()
-	return m.d.hosts.Cut(node)
+	return m.cluster.hosts.Cut(node)
 }
 
 // Heal reconnects a node that Cut has disconnected.
-func (m *Machines) Heal(node string) error { return m.d.hosts.Heal(node) }
+func (m *Machines) Heal(node string) error { return m.cluster.hosts.Heal(node) }
 
 // Boot starts the agent of a killed node again. The agent reuses its data directory.
 func (m *Machines) Boot(node string) error { return m.start(node, "") }
@@ -220,8 +220,8 @@ const restartAfter = 500 * time.Millisecond
 // right after Boot because another process is temporarily using its port.
 func (m *Machines) RestartExited() error {
 	for node, a := range m.agents {
-		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {
-			m.d.logf("%s exited (%s); restarting it", node, a.exitStatus())
+		if m.cluster.checkRunning(a.child) != nil && time.Since(a.startedAt) > restartAfter {
+			m.cluster.logf("%s exited (%s); restarting it", node, a.exitStatus())
 			if err := m.start(node, ""); err != nil {
 				return err
 			}
@@ -236,15 +236,15 @@ func (m *Machines) Stop(ctx context.Context) error {
 		m.conn.Close()
 	}
 	var err error
-	if m.d.hosts != nil {
-		err = m.d.hosts.Close() // also kills the processes on the hosts
+	if m.cluster.hosts != nil {
+		err = m.cluster.hosts.Close() // also kills the processes on the hosts
 	}
-	_, killed := kill(context.WithoutCancel(ctx), m.d.processes)
-	for _, p := range m.d.children {
+	_, killed := kill(context.WithoutCancel(ctx), m.cluster.processes)
+	for _, p := range m.cluster.children {
 		<-p.done
 	}
-	m.d.waiters.Wait()
-	close(m.d.exited)
+	m.cluster.waiters.Wait()
+	close(m.cluster.exited)
 	m.drained.Wait()
 	return errors.Join(err, killed)
 }

@@ -17,7 +17,7 @@ func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.drained.Go(func() {
-		for range m.d.exited {
+		for range m.cluster.exited {
 		}
 	})
 	for _, node := range []string{"node-1", "node-2"} {
@@ -25,7 +25,7 @@ func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, p := range m.d.children {
+	for _, p := range m.cluster.children {
 		<-p.done
 	}
 	if err := m.Kill(t.Context(), "node-2", nil); err == nil { // the agent has already exited
@@ -33,15 +33,15 @@ func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 	}
 	restart := func(after time.Duration) int {
 		for node, a := range m.agents {
-			a.at = a.at.Add(-after)
+			a.startedAt = a.startedAt.Add(-after)
 			m.agents[node] = a
 		}
 		if err := m.RestartExited(); err != nil {
 			t.Fatal(err)
 		}
-		return len(m.d.children)
+		return len(m.cluster.children)
 	}
-	if n := restart(0); n != 2 && time.Since(m.agents["node-1"].at) < restartAfter {
+	if n := restart(0); n != 2 && time.Since(m.agents["node-1"].startedAt) < restartAfter {
 		t.Errorf("%d agents immediately after the kill, want 2", n)
 	}
 	if n := restart(restartAfter); n != 3 {
