@@ -90,7 +90,7 @@ func runProbes(cmd *cobra.Command, o *options, cfg loadtest.Config, address stri
 	case err != nil:
 		return cli.Usage(err)
 	}
-	if err := writable(cfg.Profile); err != nil {
+	if err := checkWritable(cfg.Profile); err != nil {
 		return fmt.Errorf("write the profile: %w", err)
 	}
 	_, err = measure(cmd, o, test.Run, func(p loadtest.Progress) string {

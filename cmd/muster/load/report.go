@@ -28,7 +28,7 @@ type result[R any] interface {
 // is interrupted, measure may return a partial result together with the error.
 func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(context.Context, func(P)) (PR, error),
 	progress func(P) string, report func(io.Writer, PR) error) (PR, error) {
-	if err := writable(o.report); err != nil {
+	if err := checkWritable(o.report); err != nil {
 		return nil, fmt.Errorf("write the report: %w", err)
 	}
 	ctx := cmd.Context()
@@ -70,9 +70,9 @@ func redraw(w io.Writer, text string) {
 	fmt.Fprint(f, "\r\x1b[K"+text)
 }
 
-// writable checks that a file can be written at path. An empty path is accepted. The check does not modify an existing file or
+// checkWritable checks that a file can be written at path. An empty path is accepted. The check does not modify an existing file or
 // leave a new file behind. It skips special files, because opening and closing a pipe would send EOF to its reader.
-func writable(path string) error {
+func checkWritable(path string) error {
 	fi, err := os.Stat(path)
 	if path == "" || err == nil && !fi.Mode().IsRegular() && !fi.IsDir() {
 		return nil
