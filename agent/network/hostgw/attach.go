@@ -241,7 +241,7 @@ func (k *kernel) clean(n names) error {
 	}
 	for _, l := range s.links {
 		_, pod := parseAlias(l.alias)
-		if l.name == n.bridge && l.kind == "bridge" || pod && strings.HasPrefix(l.name, n.pods) {
+		if l.name == n.bridge && l.kind == "bridge" || pod && strings.HasPrefix(l.name, n.podLinkPrefix) {
 			failed = errors.Join(failed, k.remove(l.name))
 		}
 	}

@@ -417,7 +417,7 @@ func (n *Network) reconcileLocked() error {
 		}
 		n.trackUnclaimed(s)
 		n.ports, w.attached = w.ports, n.attachedLocked()
-		s.stale = n.stale
+		s.hasStaleFlows = n.stale
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
 		n.reportProblems(strings.Join(problems, "; "))
@@ -465,7 +465,7 @@ func (n *Network) trackUnclaimed(s *observed) {
 	for i := range s.links {
 		l := &s.links[i]
 		a, ok := parseAlias(l.alias)
-		if !ok || !strings.HasPrefix(l.name, n.names.pods) {
+		if !ok || !strings.HasPrefix(l.name, n.names.podLinkPrefix) {
 			continue
 		}
 		if n.links[l.name] = a; podIPs[a.uid] == a.ip {
@@ -476,7 +476,7 @@ func (n *Network) trackUnclaimed(s *observed) {
 			since = now
 		}
 		unclaimed[l.name] = since
-		l.unclaimed = now.Sub(since)
+		l.unclaimedFor = now.Sub(since)
 	}
 	n.unclaimed = unclaimed
 }

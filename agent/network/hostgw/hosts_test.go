@@ -497,7 +497,7 @@ func TestReconcileRepairsDamage(t *testing.T) {
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
 	t.Run("the ports in the table, and the forwarding", func(t *testing.T) {
 		heal(t, func() error {
-			return table.set(h.net.names.table, &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.77.1.0/24")})
+			return table.set(h.net.names.table, &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.77.1.0/24")})
 		}, forwards)
 	})
 	t.Run("the table, with the routes", func(t *testing.T) {
@@ -817,7 +817,7 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	}
 	theirs := &tableClient{ns: h.ns}
 	defer theirs.close()
-	if err := theirs.set("theirs", &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
+	if err := theirs.set("theirs", &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
 		t.Fatal(err)
 	}
 	before := h.listing()
@@ -948,7 +948,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
-	want := &rules{all: cidr("10.77.0.0/16"), own: netip.MustParsePrefix("10.77.1.0/24")}
+	want := &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.77.1.0/24")}
 	for i := range 5000 {
 		a := netip.AddrFrom4([4]byte{172, 16, byte(i >> 7), byte(i << 1)})
 		want.inside = append(want.inside, span{a, a})

@@ -54,8 +54,8 @@ type Port struct {
 type names struct {
 	// bridge is the name of the bridge interface.
 	bridge string
-	// pods is the name prefix for the pods' network interfaces.
-	pods string
+	// podLinkPrefix is the name prefix for the pods' network interfaces.
+	podLinkPrefix string
 	// table is the name of the nftables table.
 	table string
 	// metric is the priority of the IP routes that the agent adds.
@@ -69,7 +69,7 @@ func namesOf(id string) names {
 	sum := sha256.Sum256([]byte(id))
 	text := hex.EncodeToString(sum[:4])
 	return names{
-		bridge: nft.BridgePrefix + text, pods: "mu" + text[:5], table: "muster_" + text,
+		bridge: nft.BridgePrefix + text, podLinkPrefix: "mu" + text[:5], table: "muster_" + text,
 		metric: 1000 + int(binary.BigEndian.Uint16(sum[4:]))%30000,
 		mac:    [6]byte{0x0a, 0x77, sum[0], sum[1], sum[2], sum[3]},
 	}
@@ -78,7 +78,7 @@ func namesOf(id string) names {
 // link returns the name of a pod's link. It fits the kernel's limit of 15 bytes.
 func (n names) link(pod string) string {
 	sum := sha256.Sum256([]byte(pod))
-	return n.pods + hex.EncodeToString(sum[:4])
+	return n.podLinkPrefix + hex.EncodeToString(sum[:4])
 }
 
 // alias identifies the pod that a network interface belongs to. It is stored in the kernel, as the interface's alias.
@@ -125,8 +125,8 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is how long ago the pod that uses this interface lost its IP address. It is 0 while the pod has the address.
-	unclaimed time.Duration
+	// unclaimedFor is how long ago the pod that uses this interface lost its IP address. It is 0 while the pod has the address.
+	unclaimedFor time.Duration
 }
 
 type address struct {
@@ -155,10 +155,10 @@ type portMapping struct {
 // rules is the desired content of the nftables table.
 type rules struct {
 	bridge string
-	// own is this node's pod CIDR.
-	own netip.Prefix
-	// all is the cluster CIDR.
-	all netip.Prefix
+	// podCIDR is this node's pod CIDR.
+	podCIDR netip.Prefix
+	// clusterCIDR is the cluster CIDR.
+	clusterCIDR netip.Prefix
 	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span
 	// ports is sorted by comparePorts.
@@ -175,7 +175,7 @@ func (r *rules) tags() []string {
 		"prerouting ports", "prerouting reset", "prerouting reject", "output ports", "postrouting hairpin", "postrouting masquerade",
 		"forward reset", "forward reject", "local reset", "local reject", "local redirects",
 	} {
-		out = append(out, fmt.Sprintf("muster 2: %s of %s in %s", rule, r.own, r.all))
+		out = append(out, fmt.Sprintf("muster 2: %s of %s in %s", rule, r.podCIDR, r.clusterCIDR))
 	}
 	return out
 }
@@ -212,8 +212,8 @@ type observed struct {
 	routes []route
 	// table is the agent's nftables table. It is nil if the table is missing or has the wrong chains.
 	table *table
-	// stale is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
-	stale bool
+	// hasStaleFlows is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
+	hasStaleFlows bool
 }
 
 // stepKind is the kind of a step, as shown in logs.
@@ -318,7 +318,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	steps = append(steps, planLinks(w, s)...)
 	more, problems := planRoutes(w, s)
 	steps = append(steps, more...)
-	stale := s.stale
+	stale := s.hasStaleFlows
 	if r := w.rules(); s.table == nil || !slices.Equal(s.table.tags, r.tags()) || !slices.Equal(s.table.inside, r.inside) ||
 		!slices.Equal(s.table.ports, r.ports) || !slices.Equal(s.table.attached, r.attached) {
 		steps = append(steps, step{do: setRules})
@@ -348,10 +348,10 @@ func planOldAgents(w *desired, s *observed) (steps []step) {
 // planLinks keeps the pods' links up and attached to the bridge, and deletes the links of pods that are gone.
 func planLinks(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
-		if _, ok := parseAlias(l.alias); !ok || !strings.HasPrefix(l.name, w.pods) || l.kind != "veth" {
+		if _, ok := parseAlias(l.alias); !ok || !strings.HasPrefix(l.name, w.podLinkPrefix) || l.kind != "veth" {
 			continue
 		}
-		if l.unclaimed >= staleAfter {
+		if l.unclaimedFor >= staleAfter {
 			steps = append(steps, step{do: deleteLink, link: l.name})
 			continue
 		}
@@ -472,7 +472,7 @@ func (w *desired) rules() *rules {
 		spans = append(spans, spanOf(n.Pods), span{n.Address, n.Address})
 	}
 	r := &rules{
-		bridge: w.bridge, own: w.cluster.Own, all: cmp.Or(w.cluster.All, w.cluster.Own),
+		bridge: w.bridge, podCIDR: w.cluster.Own, clusterCIDR: cmp.Or(w.cluster.All, w.cluster.Own),
 		inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached,
 	}
 	slices.SortFunc(r.ports, comparePorts)

@@ -151,16 +151,16 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		"no forwarding":                  {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
 		"a pod's link off the bridge":    {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
 		"a pod's link that is down":      {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a recently unclaimed link":      {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
-		"a long unclaimed link":          {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
+		"a recently unclaimed link":      {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter - 1 }},
+		"a long unclaimed link":          {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter }, steps: []string{"delete link POD"}},
 		"a link like a pod's without our alias": {see: func(s *observed) {
-			s.links[3].alias, s.links[3].up, s.links[3].unclaimed = "mine", false, staleAfter
+			s.links[3].alias, s.links[3].up, s.links[3].unclaimedFor = "mine", false, staleAfter
 		}},
 		"a foreign link with an alias like ours": {see: func(s *observed) {
-			s.links[3].name, s.links[3].up, s.links[3].unclaimed = "veth0", false, staleAfter
+			s.links[3].name, s.links[3].up, s.links[3].unclaimedFor = "veth0", false, staleAfter
 		}},
 		"another agent's link": {see: func(s *observed) {
-			s.links[3].name, s.links[3].up, s.links[3].unclaimed = namesOf("n2").link("a 1"), false, staleAfter
+			s.links[3].name, s.links[3].up, s.links[3].unclaimedFor = namesOf("n2").link("a 1"), false, staleAfter
 		}},
 		"no table":      {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
 		"an extra rule": {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
@@ -172,7 +172,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			steps: []string{"set rules"}},
 		"a UDP port": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
 			steps: []string{"set rules", "delete stale flows"}},
-		"stale flows": {see: func(s *observed) { s.stale = true }, steps: []string{"delete stale flows"}},
+		"stale flows": {see: func(s *observed) { s.hasStaleFlows = true }, steps: []string{"delete stale flows"}},
 		"an obsolete port": {see: func(s *observed) {
 			s.table.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}}
 		},
@@ -244,7 +244,7 @@ func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 func TestClusterAddressesAreNotMasqueraded(t *testing.T) {
 	w := node1()
 	w.cluster.Nodes = append(w.cluster.Nodes, Node{"old", ip("198.51.100.4"), cidr("10.9.0.0/24")}) // from an earlier cluster CIDR
-	inside := append(w.rules().inside, spanOf(w.rules().all))
+	inside := append(w.rules().inside, spanOf(w.rules().clusterCIDR))
 	for address, want := range map[string]bool{
 		"10.77.1.9": true, "10.77.200.9": true, "10.9.0.200": true, "192.0.2.1": true, "192.0.2.2": true, "198.51.100.4": true,
 		"192.0.2.9": false, "10.9.1.0": false, "10.76.255.255": false, "10.78.0.0": false, "1.1.1.1": false,
@@ -257,7 +257,7 @@ func TestClusterAddressesAreNotMasqueraded(t *testing.T) {
 
 func TestNamesOfTwoAgentsDifferAndFit(t *testing.T) {
 	a, b := namesOf("a"), namesOf("b")
-	if a.bridge == b.bridge || a.pods == b.pods || a.table == b.table || a.metric == b.metric || a.mac == b.mac {
+	if a.bridge == b.bridge || a.podLinkPrefix == b.podLinkPrefix || a.table == b.table || a.metric == b.metric || a.mac == b.mac {
 		t.Errorf("%+v and %+v", a, b)
 	}
 	if a.link("u 1") == a.link("u 2") || a.link("u 1") == b.link("u 1") || a != namesOf("a") {
@@ -268,7 +268,7 @@ func TestNamesOfTwoAgentsDifferAndFit(t *testing.T) {
 			t.Errorf("%s is longer than the kernel's 15 bytes", name)
 		}
 	}
-	if strings.HasPrefix(a.bridge, a.pods) {
+	if strings.HasPrefix(a.bridge, a.podLinkPrefix) {
 		t.Error("the bridge is named like a pod's link")
 	}
 }

@@ -36,7 +36,7 @@ var (
 // toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only on this agent's bridge, so that a
 // leftover rule cannot affect a later agent with the same CIDR.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
-	return slices.Concat(nft.InNet(nft.Destination, r.own, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
+	return slices.Concat(nft.InNet(nft.Destination, r.podCIDR, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: attached.Name, SetID: attached.ID, Invert: true},
 	}, toUnicast)

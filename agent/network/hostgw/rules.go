@@ -163,7 +163,7 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 		c.AddChain(ch)
 	}
 	tags := want.tags()
-	own := want.own
+	own := want.podCIDR
 	add := func(chain *nftables.Chain, parts ...[]expr.Any) {
 		c.AddRule(&nftables.Rule{
 			Table: t, Chain: chain, Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, tags[0]),
@@ -182,7 +182,7 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// fails if there is no default route.
 	//
 	// Connections to Services skip this NAT chain. This rule therefore never refuses them, even if the endpoint's node is not known yet.
-	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpEq), toUnicast)
+	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.clusterCIDR, expr.CmpOpEq), toUnicast)
 	add(chains[0], toNoNode, reset)
 	add(chains[0], toNoNode, reject)
 	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.
@@ -190,7 +190,7 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
 	add(chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
 	// Masquerade pod traffic that leaves the cluster.
-	add(chains[2], leaving, nft.InNet(nft.Destination, want.all, expr.CmpOpNeq), masquerade)
+	add(chains[2], leaving, nft.InNet(nft.Destination, want.clusterCIDR, expr.CmpOpNeq), masquerade)
 	toNoPod := toUnattached(want, attached)
 	add(chains[3], toNoPod, reset)
 	add(chains[3], toNoPod, reject)
