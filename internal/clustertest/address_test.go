@@ -28,10 +28,10 @@ spec:
 
 // traffic opens 100 connections per second from a node to a pod and counts the failures.
 type traffic struct {
-	mu        sync.Mutex
-	all, lost int
-	// last is the start time of the latest failed connection.
-	last time.Time
+	mu            sync.Mutex
+	total, failed int
+	// lastFailure is the start time of the latest failed connection.
+	lastFailure time.Time
 }
 
 func (v *traffic) run(ctx context.Context, c *Cluster, from, to string) {
@@ -50,10 +50,10 @@ func (v *traffic) run(ctx context.Context, c *Cluster, from, to string) {
 			err := c.net.Do(from, func() error { return readGreeting(to + ":8080") })
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			if v.all++; err != nil {
-				v.lost++
-				if begun.After(v.last) {
-					v.last = begun
+			if v.total++; err != nil {
+				v.failed++
+				if begun.After(v.lastFailure) {
+					v.lastFailure = begun
 				}
 			}
 		})
@@ -78,7 +78,7 @@ func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.last.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.last) > calm+time.Second // 1 s is the dial timeout
+	return v.lastFailure.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.lastFailure) > calm+time.Second // 1 s is the dial timeout
 }
 
 func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
@@ -129,7 +129,7 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	}
 	cancel()
 	visiting.Wait()
-	t.Logf("%d of %d requests failed", v.lost, v.all)
+	t.Logf("%d of %d requests failed", v.failed, v.total)
 	if after := c.instances(""); after != before {
 		t.Errorf("the pods were\n%sand are\n%s", before, after)
 	}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// bootedMachine simulates a power failure followed by a reboot.
-var bootedMachine = fault{
+// rebootedMachine simulates a power failure followed by a reboot.
+var rebootedMachine = fault{
 	deadMachine.begin,
 	func(c *Cluster, node string) {
 		c.net.Boot(node)
@@ -37,7 +37,7 @@ func TestOnHostsFencedPodMovesWithoutOverlap(t *testing.T) {
 		{"packets to the coordinator are dropped", cut(func(c *Cluster, node string) { c.net.CutOneWay(node, "coordinator") })},
 		{"packets from the coordinator are dropped", cut(func(c *Cluster, node string) { c.net.CutOneWay("coordinator", node) })},
 		{"the agent hangs", hungAgent},
-		{"the machine loses its power", bootedMachine},
+		{"the machine loses its power", rebootedMachine},
 		{"agent and supervisors are paused", stoppedSupervisors},
 		{"the whole machine is paused", stoppedMachine},
 	} {
@@ -66,9 +66,9 @@ func TestOnHostsFencedPodRestartsAfterRebootWithoutOverlap(t *testing.T) {
 	}
 	for i := range rounds(t) {
 		node := c.Pod("single").Spec.NodeName
-		bootedMachine.begin(c, node)
+		rebootedMachine.begin(c, node)
 		before := size()
-		bootedMachine.end(c, node)
+		rebootedMachine.end(c, node)
 		took := c.Eventually(40*time.Second, "the pod writes again", func() bool { return size() > before })
 		c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == 3 })
 		t.Logf("round %d: %s rebooted; the pod writes again after %v, on %s",

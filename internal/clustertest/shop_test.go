@@ -199,7 +199,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	}
 	for round := range count {
 		if round > 0 {
-			bootedMachine.end(c, "node-3")
+			rebootedMachine.end(c, "node-3")
 			c.Muster("delete", "pods", "-l", "at=node-3") // replace the pods to reset their restart back-off
 		}
 		c.awaitAnswer("node-1", address, "on node-2")

@@ -25,8 +25,8 @@ type terminal struct {
 	mu         sync.Mutex
 	shown      bytes.Buffer
 	readingEnd chan struct{}
-	// after holds the terminal's settings at the time when the program exited.
-	after unix.Termios
+	// modesAtExit holds the terminal's settings at the time when the program exited.
+	modesAtExit unix.Termios
 }
 
 // inTerminal starts a client command with a new pseudo-terminal as its controlling terminal.
@@ -111,7 +111,7 @@ func (u *terminal) end(limit time.Duration) error {
 		u.t.Errorf("%q has not ended", u.cmd.Args[1:])
 		err = <-u.ended
 	}
-	u.after = u.modes()
+	u.modesAtExit = u.modes()
 	u.tty.Close()
 	<-u.readingEnd // closing the last tty descriptor stops the reader
 	u.keys.Close()
@@ -172,7 +172,7 @@ spec:
 		began := time.Now()
 		err := u.end(20 * time.Second)
 		t.Logf("%s ends %v after %s: %v", x.args, time.Since(began).Round(time.Millisecond), x.by, err)
-		if u.after != was {
+		if u.modesAtExit != was {
 			t.Errorf("%s: terminal modes were not restored after %s", x.args, x.by)
 		}
 		for _, on := range []string{"\x1b[?25l", "\x1b[?1049h"} { // "hide cursor" and "use alternate screen"
