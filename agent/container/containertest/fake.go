@@ -250,17 +250,17 @@ func (p *fakePod) view() container.Pod {
 
 // StartContainer implements container.Runtime.
 func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg container.ContainerConfig) (container.Container, error) {
-	var does Behaviour
+	var behaviour Behaviour
 	if f.Behave != nil {
-		does = f.Behave(ref, cfg)
+		behaviour = f.Behave(ref, cfg)
 	}
 	f.mu.Lock()
 	err := f.enterLocked("StartContainer", ref.UID+"/"+cfg.Name+" "+strconv.Itoa(int(cfg.Attempt)))
 	f.mu.Unlock()
 	if err == nil {
-		err = does.StartErr
+		err = behaviour.StartErr
 	}
-	if err == nil && does.StartTakes > 0 && !wake.Sleep(ctx, does.StartTakes) {
+	if err == nil && behaviour.StartTakes > 0 && !wake.Sleep(ctx, behaviour.StartTakes) {
 		err = ctx.Err()
 	}
 	if err != nil {
@@ -287,9 +287,9 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	id := container.ContainerID(fmt.Sprintf("process://%s/%s/%d-%08x", ref.UID, cfg.Name, cfg.Attempt, f.seq))
 	c := &fakeContainer{
 		Container: container.Container{ID: id, Name: cfg.Name, Attempt: cfg.Attempt, Running: true, StartedAt: time.Now()},
-		pod:       ref, cfg: cfg, behaviour: does, ended: make(chan struct{}),
+		pod:       ref, cfg: cfg, behaviour: behaviour, ended: make(chan struct{}),
 	}
-	for _, text := range does.Output {
+	for _, text := range behaviour.Output {
 		c.log = append(c.log, fakeLine{time.Now(), text})
 	}
 	p.newest[cfg.Name], f.ids[id] = c, c
@@ -297,19 +297,19 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	running := c.Container
 	limit := cfg.Limits.MemoryBytes
 	switch {
-	case f.RuntimeInfo.Limits && limit > 0 && does.Allocates > limit:
+	case f.RuntimeInfo.Limits && limit > 0 && behaviour.Allocates > limit:
 		f.endLocked(c, 137, 9, "OOMKilled")
-	case does.Command != nil:
+	case behaviour.Command != nil:
 		in := p.inside(f, &cfg)
-		code := does.Command(in)
+		code := behaviour.Command(in)
 		for _, line := range in.output {
 			c.log = append(c.log, fakeLine{time.Now(), line})
 		}
 		f.endLocked(c, code, 0, "")
-	case does.RunFor > 0:
-		f.exitAfterLocked(c, does.RunFor, does.ExitCode, 0)
-	case does.RunFor < 0:
-		f.endLocked(c, does.ExitCode, 0, "")
+	case behaviour.RunFor > 0:
+		f.exitAfterLocked(c, behaviour.RunFor, behaviour.ExitCode, 0)
+	case behaviour.RunFor < 0:
+		f.endLocked(c, behaviour.ExitCode, 0, "")
 	}
 	return running, nil
 }
@@ -546,14 +546,14 @@ func (f *Fake) WriteFiles(_ context.Context, ref container.PodRef, volume string
 	if err := f.enterLocked("WriteFiles", ref.UID+" "+volume); err != nil {
 		return err
 	}
-	has := map[string]string{}
+	contents := map[string]string{}
 	for i := range files {
 		if !filepath.IsLocal(files[i].Path) || strings.HasPrefix(files[i].Path, "..") {
 			return fmt.Errorf("volume %s: invalid file path %q", volume, files[i].Path)
 		}
-		has[files[i].Path] = string(files[i].Data)
+		contents[files[i].Path] = string(files[i].Data)
 	}
-	p.files[volume] = has
+	p.files[volume] = contents
 	return nil
 }
 
