@@ -164,12 +164,12 @@ func (e *Endpoint) dial(to string) (net.Conn, error) {
 	if target == nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
-	here, there := net.Pipe()
+	client, server := net.Pipe()
 	select {
-	case target.streams <- there:
+	case target.streams <- server:
 	default:
 		return nil, errSevered
 	}
-	e.net.streams[&stream{from: from, to: to, ends: [2]net.Conn{here, there}}] = true
-	return here, nil
+	e.net.streams[&stream{from: from, to: to, ends: [2]net.Conn{client, server}}] = true
+	return client, nil
 }
