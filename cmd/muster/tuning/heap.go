@@ -53,14 +53,14 @@ type Heap struct {
 
 // BeginStartup prepares the heap for loading a store of the given size in bytes. It makes garbage collections rarer, unless GOGC
 // is set. For a large store, it also requests huge pages. With normal 4 KiB pages, page faults take a third of the loading time.
-func (h *Heap) BeginStartup(store int64) {
+func (h *Heap) BeginStartup(storeBytes int64) {
 	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(startupGCPercent)
 	}
-	if store < minHugePageStore || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
+	if storeBytes < minHugePageStore || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
 		return
 	}
-	size := int(store) * heapPerStoreByte
+	size := int(storeBytes) * heapPerStoreByte
 	// Check that the memory is available, because a failed Go allocation is fatal.
 	probe, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil || unix.Munmap(probe) != nil {
