@@ -31,10 +31,10 @@ type server struct {
 }
 
 // newServer builds the gRPC servers for authenticated and unauthenticated peers. The callback registers the services on each server.
-func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
+func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
 	// and before its connection attempt times out.
-	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(lease/5, dispatch.ConnectionTimeout))}
+	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
 		unary, streams := trust.Access(log) // each server has its own rate limit for logging denied calls
 		server := grpc.NewServer(append(options,
