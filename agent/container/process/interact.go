@@ -39,15 +39,15 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	failed, fail := context.WithCancelCause(ctx) // calling fail kills the command, for example after an output error
+	cmdCtx, fail := context.WithCancelCause(ctx) // calling fail kills the command, for example after an output error
 	defer fail(nil)
-	reply, err := conn.Interact(failed, req, s.child, func() { s.copy(&copies, &cmd, fail) })
+	reply, err := conn.Interact(cmdCtx, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
 		conn.Close() // this kills the command; closing its terminal would only send SIGHUP
 	}
 	s.commandExited()
 	copies.Wait()
-	if cause := context.Cause(failed); cause != nil && ctx.Err() == nil {
+	if cause := context.Cause(cmdCtx); cause != nil && ctx.Err() == nil {
 		err = cause
 	} else if err != nil {
 		err = p.execError(ctx, err)

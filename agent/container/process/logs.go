@@ -140,10 +140,10 @@ func (l *logReader) countLines(name string) (int, error) {
 
 // advance opens the next log file. If no file is open, it opens the oldest file. l.f stays nil if no log file exists yet.
 func (l *logReader) advance() error {
-	var done fs.FileInfo
+	var previous fs.FileInfo
 	if l.f != nil {
 		var err error
-		if done, err = l.f.Stat(); err != nil {
+		if previous, err = l.f.Stat(); err != nil {
 			return err
 		}
 	}
@@ -152,7 +152,7 @@ func (l *logReader) advance() error {
 		return err
 	}
 	old, err := os.Stat(filepath.Join(l.dir, supervisor.OldLogFile))
-	if err == nil && os.SameFile(old, done) {
+	if err == nil && os.SameFile(old, previous) {
 		return nil
 	}
 	return l.open(supervisor.OldLogFile)
@@ -216,23 +216,23 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 
 // rotated reports whether the open file has been rotated and read completely.
 func (l *logReader) rotated() (bool, error) {
-	now, err := os.Stat(filepath.Join(l.dir, supervisor.LogFile))
+	current, err := os.Stat(filepath.Join(l.dir, supervisor.LogFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
-	have, err := l.f.Stat() // the size is final if the file has been rotated
+	opened, err := l.f.Stat() // the size is final if the file has been rotated
 	if err != nil {
 		return false, err
 	}
-	if os.SameFile(have, now) {
+	if os.SameFile(opened, current) {
 		return false, nil
 	}
 	// More entries may have been written between the last read and the rotation.
 	pos, err := l.f.Seek(0, io.SeekCurrent)
-	return err == nil && pos >= have.Size(), err
+	return err == nil && pos >= opened.Size(), err
 }
 
 // copy writes all currently available log entries to l.out.

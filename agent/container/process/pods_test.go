@@ -212,12 +212,12 @@ func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
 	}
 	ref, other := b.addPod(own), b.addPod(own)
 	first := listener(ref, "a")
-	reqCtx := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); ` +
+	connect := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); ` +
 		`if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
-	if got := b.runIn(ref, "b", reqCtx); got != "hello\n" {
+	if got := b.runIn(ref, "b", connect); got != "hello\n" {
 		t.Errorf("localhost in the same pod returned %q", got)
 	}
-	if got := b.runIn(other, "b", strings.Replace(reqCtx, "1..200", "1..2", 1)); got != "no answer\n" {
+	if got := b.runIn(other, "b", strings.Replace(connect, "1..200", "1..2", 1)); got != "no answer\n" {
 		t.Errorf("localhost in another pod returned %q", got)
 	}
 	conflict := listener(ref, "c")
@@ -226,7 +226,7 @@ func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
 		t.Errorf("the same port twice in a pod: %q", got)
 	}
 	second := listener(other, "a")
-	if got := b.runIn(other, "b", reqCtx); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
+	if got := b.runIn(other, "b", connect); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
 		t.Errorf("the same port in two pods: %q", got)
 	}
 }

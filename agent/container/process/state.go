@@ -96,10 +96,10 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 // suspendCheckInterval.
 func (p *pod) suspended() bool {
 	p.mu.Lock()
-	went := p.seenRunning
+	seenRunning := p.seenRunning
 	p.mu.Unlock()
 	now := time.Now()
-	if now.Sub(went) < suspendCheckInterval {
+	if now.Sub(seenRunning) < suspendCheckInterval {
 		return false
 	}
 	if p.sup.Stopped() {

@@ -25,33 +25,33 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 	state := func(changes int64, containers int) supervisor.State {
 		return supervisor.State{Changes: changes, Containers: make([]supervisor.ContainerRecord, containers)}
 	}
-	const asked = -1
-	want(asked, "before the watch starts")
+	const cacheMiss = -1
+	want(cacheMiss, "before the watch starts")
 	p.watched = true
 	want(0, "new")
 	p.changed(state(1, 0))
 	want(0, "watched")
 	p.expectChange(3)
-	want(asked, "a container has started")
+	want(cacheMiss, "a container has started")
 	p.changed(state(2, 0))
-	want(asked, "the watch reported an earlier change")
+	want(cacheMiss, "the watch reported an earlier change")
 	p.changed(state(3, 1))
 	want(1, "the watch reported the start")
 	older := state(2, 0)
 	p.cacheLocked(&older)
 	want(1, "an older response arrived late")
 	p.invalidate()
-	want(asked, "the cache was invalidated")
+	want(cacheMiss, "the cache was invalidated")
 	p.changed(state(3, 1))
-	want(asked, "the watched state may predate the invalidation")
+	want(cacheMiss, "the watched state may predate the invalidation")
 	p.refreshed = p.invalidations
 	want(1, "after a refresh")
 	p.unwatched()
-	want(asked, "the watch has ended")
+	want(cacheMiss, "the watch has ended")
 	p.changed(state(4, 2))
 	want(2, "watched again")
 	p.changed(supervisor.State{})
-	want(asked, "an older supervisor reported a change")
+	want(cacheMiss, "an older supervisor reported a change")
 }
 
 func TestWaitingForRemovalHonorsContext(t *testing.T) {
