@@ -111,13 +111,13 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 }
 
 // outermost returns the topmost directory in h.dirs that contains the given path. If there is none, it returns the path itself.
-func (h *hider) outermost(pods string) string {
+func (h *hider) outermost(path string) string {
 	for _, d := range h.dirs {
-		if within(pods, d.path) {
-			pods = d.path
+		if within(path, d.path) {
+			path = d.path
 		}
 	}
-	return pods
+	return path
 }
 
 // hideInVolumes prevents a container from seeing muster's own directories through volumes from the host. It works on temporary
@@ -206,8 +206,8 @@ func maskPath(path string) error {
 
 // hideOtherPods mounts an empty tmpfs over a directory that contains the directories of all pods. It then creates this pod's
 // workDir in the tmpfs, as a mount point. File permissions cannot separate the pods, because most pods run as the same user.
-func hideOtherPods(around, workDir string) error {
-	if err := unix.Mount("tmpfs", around, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
+func hideOtherPods(ancestor, workDir string) error {
+	if err := unix.Mount("tmpfs", ancestor, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
 		return os.NewSyscallError("mount tmpfs", err)
 	}
 	return os.MkdirAll(workDir, 0o755)

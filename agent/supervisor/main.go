@@ -49,7 +49,7 @@ func Main(self, args []string) int {
 		os.Stdout.WriteString(string(detectIsolation(self)) + "\n")
 		return 0
 	case len(args) == 1 && args[0] == "noop":
-		return noop()
+		return tryNamespaces()
 	}
 	os.Stderr.WriteString("usage: muster-supervisor pod DATA POD_DIR | guard DATA … | isolation\n")
 	return 2
