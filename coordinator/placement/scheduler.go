@@ -156,7 +156,7 @@ func (f *scheduler) search(p *Pod) *search {
 }
 
 // filter returns the reason why a pod does not fit on a node, if any. A rejection must also be valid for later pods with the same
-// requirements, because findInIndex skips the node for them. The only exception is a rejection due to Pod.ExcludeNode.
+// requirements, because findInQueue skips the node for them. The only exception is a rejection due to Pod.ExcludeNode.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -169,7 +169,7 @@ func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 
 func (f *scheduler) place(p *Pod) Result {
 	s := f.search(p)
-	find := f.findInIndex
+	find := f.findInQueue
 	if s.scans() {
 		find = f.scan
 	}
@@ -189,9 +189,9 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInIndex removes the best node from the priority queue s and returns its index. It returns -1 if no node fits.
-func (f *scheduler) findInIndex(s *search, p *Pod) int {
-	var left []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
+// findInQueue removes the best node from the priority queue s and returns its index. It returns -1 if no node fits.
+func (f *scheduler) findInQueue(s *search, p *Pod) int {
+	var skipped []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
 	best := none
 	for best == none {
 		r, ok := s.pop()
@@ -201,7 +201,7 @@ func (f *scheduler) findInIndex(s *search, p *Pod) int {
 		n := f.nodes[r.index]
 		switch why := f.filter(s, p, n); {
 		case why == excluded:
-			left = append(left, r)
+			skipped = append(skipped, r)
 		case why != fits:
 		default:
 			if now := f.rank(s, n); now != r {
@@ -211,7 +211,7 @@ func (f *scheduler) findInIndex(s *search, p *Pod) int {
 			}
 		}
 	}
-	for _, r := range left {
+	for _, r := range skipped {
 		s.push(r)
 	}
 	return best
