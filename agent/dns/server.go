@@ -164,7 +164,7 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	for _, server := range []*dns.Server{
 		{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize},
 		{
-			Listener: &listener{(&connlimit.Limit{Total: maxConns, Each: 1}).Listener(conns), serving}, Handler: handler,
+			Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(conns), serving}, Handler: handler,
 			IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,
 		},
 	} {

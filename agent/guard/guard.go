@@ -314,7 +314,7 @@ func (s *server) listenLocked(addr string) error {
 
 // serveStatus writes a fence.GuardStatus, as one line of text, to each TCP connection.
 func (s *server) serveStatus(l net.Listener) {
-	l = (&connlimit.Limit{Total: maxStatusConns, Each: 1}).Listener(l)
+	l = (&connlimit.Limit{Total: maxStatusConns, PerConn: 1}).Listener(l)
 	for {
 		c, err := l.Accept()
 		if err != nil {

@@ -76,7 +76,7 @@ func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	life, stop := context.WithCancel(context.Background())
 	return &Handshakes{
 		TransportCredentials: credentials.NewTLS(cfg),
-		limit:                connlimit.Limit{Total: maxUnauthBytes, Each: waitingCost, Sent: true},
+		limit:                connlimit.Limit{Total: maxUnauthBytes, PerConn: waitingCost, CountReceived: true},
 		agents:               agents,
 		knownSlots:           make(slots, maxHandshakes),
 		unknownSlots:         make(slots, maxHandshakes),

@@ -19,11 +19,11 @@ import (
 type Limit struct {
 	// Total is the memory budget for all connections, in bytes.
 	Total int
-	// Each is the fixed memory cost of one connection, in bytes.
-	Each int
+	// PerConn is the fixed memory cost of one connection, in bytes.
+	PerConn int
 	// If Sent is true, every byte that a peer sends also counts toward the memory budget. Set it if the server buffers input
 	// before authentication.
-	Sent bool
+	CountReceived bool
 
 	mu      sync.Mutex
 	used    int
@@ -69,7 +69,7 @@ func (l *listener) Accept() (net.Conn, error) {
 // Add wraps c so that it counts against the memory limit l.Total. If the limit is exceeded and no connection is idle, Add closes c.
 func (l *Limit) Add(c net.Conn) *Conn {
 	conn := &Conn{Conn: c, limit: l, from: sourceOf(c.RemoteAddr())}
-	conn.Charge(l.Each)
+	conn.Charge(l.PerConn)
 	return conn
 }
 
@@ -136,7 +136,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	c.limit.mu.Lock()
 	c.markActiveLocked()
 	var evicted []*Conn
-	if c.limit.Sent {
+	if c.limit.CountReceived {
 		evicted = c.chargeLocked(n)
 	}
 	c.limit.mu.Unlock()

@@ -70,13 +70,13 @@ func TestEvictsLongestIdleConnection(t *testing.T) {
 		do     func(c *fixture)
 		closed string
 	}{
-		"room for all": {&Limit{Total: 3, Each: 1}, func(c *fixture) {}, ""},
-		"one too many": {&Limit{Total: 3, Each: 1}, func(c *fixture) { c.connect("d", "10.0.0.1") }, "a"},
-		"sending resets the idle time": {&Limit{Total: 3, Each: 1}, func(c *fixture) {
+		"room for all": {&Limit{Total: 3, PerConn: 1}, func(c *fixture) {}, ""},
+		"one too many": {&Limit{Total: 3, PerConn: 1}, func(c *fixture) { c.connect("d", "10.0.0.1") }, "a"},
+		"sending resets the idle time": {&Limit{Total: 3, PerConn: 1}, func(c *fixture) {
 			c.send("a", 1)
 			c.connect("d", "10.0.0.1")
 		}, "b"},
-		"evicts from the address with most connections": {&Limit{Total: 5, Each: 1}, func(c *fixture) {
+		"evicts from the address with most connections": {&Limit{Total: 5, PerConn: 1}, func(c *fixture) {
 			for _, n := range []string{"d", "e", "f"} {
 				c.connect(n, "10.0.0.2")
 			}
@@ -84,18 +84,18 @@ func TestEvictsLongestIdleConnection(t *testing.T) {
 			c.connect("h", "10.0.0.2")
 			c.connect("i", "10.0.0.3")
 		}, "a d e f"},
-		"an IPv6 network counts as one address": {&Limit{Total: 7, Each: 1}, func(c *fixture) {
+		"an IPv6 network counts as one address": {&Limit{Total: 7, PerConn: 1}, func(c *fixture) {
 			for _, n := range []string{"1", "2", "3", "4", "5"} {
 				c.connect(n, "2001:db8::"+n)
 			}
 		}, "1"},
-		"input counts with Sent": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
+		"input counts with Sent": {&Limit{Total: 100, PerConn: 1, CountReceived: true}, func(c *fixture) {
 			c.connect("d", "10.0.0.2")
 			c.send("d", 60)
 			c.send("b", 40)
 		}, "d"},
-		"input is free without Sent": {&Limit{Total: 100, Each: 1}, func(c *fixture) { c.send("b", 200) }, ""},
-		"a single connection exceeds the budget": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
+		"input is free without Sent": {&Limit{Total: 100, PerConn: 1}, func(c *fixture) { c.send("b", 200) }, ""},
+		"a single connection exceeds the budget": {&Limit{Total: 100, PerConn: 1, CountReceived: true}, func(c *fixture) {
 			for _, n := range []string{"a", "b", "c"} {
 				c.peers[n].Close()
 			}
@@ -123,7 +123,7 @@ func TestEvictsLongestIdleConnection(t *testing.T) {
 
 func TestReleasedConnectionIsExempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &fixture{limit: &Limit{Total: 2, Each: 1, Sent: true}}
+		c := &fixture{limit: &Limit{Total: 2, PerConn: 1, CountReceived: true}}
 		c.connect("known", "10.0.0.1").Release()
 		for _, n := range []string{"a", "b", "c"} {
 			c.connect(n, "10.0.0.1")
@@ -137,7 +137,7 @@ func TestReleasedConnectionIsExempt(t *testing.T) {
 }
 
 func TestClosesNewConnectionIfNoneIsIdle(t *testing.T) {
-	limit := &Limit{Total: 1, Each: 1}
+	limit := &Limit{Total: 1, PerConn: 1}
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	first := limit.Add(ours)

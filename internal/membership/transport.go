@@ -146,7 +146,7 @@ func (t *transport) receive() {
 
 // accept passes incoming connections to memberlist until Shutdown.
 func (t *transport) accept() {
-	limited := (&connlimit.Limit{Total: maxStreamBytes, Each: streamCost, Sent: true}).Listener(t.tcp)
+	limited := (&connlimit.Limit{Total: maxStreamBytes, PerConn: streamCost, CountReceived: true}).Listener(t.tcp)
 	for {
 		conn, err := limited.Accept()
 		if err != nil {
