@@ -45,7 +45,7 @@ func (c *container) recordTermination(in *Instance) {
 	if s := c.Stop; s != nil && s.Instance == in.ID {
 		end.Probe, end.HookFailed, end.Why, end.StopTime, end.Grace, end.Attempts = s.Probe, s.Hook, s.Why, s.Time, s.Grace, s.Attempts
 	}
-	c.Stop, c.needsMemory = nil, in.Reason == reasonOOMKilled
+	c.Stop, c.needsMemoryUsage = nil, in.Reason == reasonOOMKilled
 	// Copy the slice, because a Checkpoint may share the old one.
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
@@ -76,8 +76,8 @@ func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory in
 // requestMemory requests the last measured memory use of OOM-killed instances.
 func (m *Machine) requestMemory(plan *Plan) {
 	for name, c := range m.containers {
-		if c.needsMemory {
-			c.needsMemory = false
+		if c.needsMemoryUsage {
+			c.needsMemoryUsage = false
 			plan.DetailRequests = append(plan.DetailRequests, DetailRequest{Container: name, Instance: c.Terminations[len(c.Terminations)-1].ID})
 		}
 	}

@@ -37,8 +37,8 @@ type Machine struct {
 	// fencedSandbox is the creation time of the sandbox that was killed when the lease expired. It prevents the Machine from
 	// handling the same expiry twice.
 	fencedSandbox time.Time
-	// evicted is the pod's status message if the node has terminated the pod permanently. Otherwise it is empty.
-	evicted string
+	// evictedMessage is the pod's status message if the node has terminated the pod permanently. Otherwise it is empty.
+	evictedMessage string
 	// evictedReason is the pod's status reason if the node has terminated the pod permanently. It defaults to ReasonEvicted.
 	evictedReason string
 	// mayHaveStarted means that a container's command may have run, although the runtime never confirmed the start.
@@ -118,8 +118,8 @@ type container struct {
 	retry   retry
 	pull    pull
 	due     bool
-	// needsMemory means that the container was OOM-killed, and its last measured memory usage has not been requested yet.
-	needsMemory bool
+	// needsMemoryUsage means that the container was OOM-killed, and its last measured memory usage has not been requested yet.
+	needsMemoryUsage bool
 }
 
 // verdict is the state of one probe of a container's newest instance.
@@ -134,10 +134,10 @@ type verdict struct {
 // New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil for a new pod. The optional
 // map holds each container's restart count from the pod's previous nodes. If assigned is false, the pod gets no sandbox until
 // Reassigned is called.
-func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
+func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
-		c := &container{ContainerCheckpoint: ContainerCheckpoint{First: first[sc.Name]}, backoffReported: -1}
+		c := &container{ContainerCheckpoint: ContainerCheckpoint{First: restartCounts[sc.Name]}, backoffReported: -1}
 		switch {
 		case i >= len(p.Spec.InitContainers):
 		case sc.Sidecar():
@@ -150,7 +150,7 @@ func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Mac
 	if m == nil {
 		return mc
 	}
-	mc.status, mc.stopped, mc.fenced, mc.fencedSandbox, mc.evicted = m.Status, m.Stopped, m.Fenced, m.FencedSandbox, m.Evicted
+	mc.status, mc.stopped, mc.fenced, mc.fencedSandbox, mc.evictedMessage = m.Status, m.Stopped, m.Fenced, m.FencedSandbox, m.Evicted
 	mc.evictedReason, mc.mayHaveStarted = m.EvictedReason, m.MayHaveStarted
 	for name, c := range mc.containers {
 		if cm, ok := m.Containers[name]; ok {
@@ -165,7 +165,7 @@ func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Mac
 
 // Checkpoint returns the state to persist. New can resume from it.
 func (m *Machine) Checkpoint() Checkpoint {
-	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evicted}
+	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evictedMessage}
 	mem.Containers = map[string]ContainerCheckpoint{}
 	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
 	for name, c := range m.containers {
@@ -193,11 +193,11 @@ func (m *Machine) Reassigned() {
 // Evict terminates the pod permanently. After its containers have exited, the pod has the phase Failed and the given status
 // message. Evict does nothing if the pod is already finished, stopped or evicted.
 func (m *Machine) Evict(why string) {
-	if m.evicted != "" || m.stopped || m.status.Phase.Final() {
+	if m.evictedMessage != "" || m.stopped || m.status.Phase.Final() {
 		return
 	}
-	m.evicted, m.changed = truncate(why), true
-	m.event(spec.EventWarning, ReasonEvicted, m.evicted, "")
+	m.evictedMessage, m.changed = truncate(why), true
+	m.event(spec.EventWarning, ReasonEvicted, m.evictedMessage, "")
 }
 
 // Idle reports whether all actions have finished. It ignores image pulls, because they do not touch the sandbox.
@@ -350,7 +350,7 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 		case w.stopping():
 			m.planStop(now, &w, &s, &plan)
 		case m.status.Phase.Final():
-		case m.evicted != "":
+		case m.evictedMessage != "":
 			m.planEviction(now, &w, &plan)
 		default:
 			m.planRun(now, &w, &s, &plan)
@@ -366,7 +366,7 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	plan.StatusChanged = !reflect.DeepEqual(status, m.status)
 	m.status, plan.Status = status, status
 	plan.Stopped, plan.Fenced = m.stopped, m.fenced
-	plan.CancelPulls = w.stopping() || status.Phase.Final() || m.evicted != ""
+	plan.CancelPulls = w.stopping() || status.Phase.Final() || m.evictedMessage != ""
 	if !m.stopped && !status.Phase.Final() {
 		m.planProbes(now, &w, &plan)
 	}

@@ -15,7 +15,7 @@ func (m *Machine) cannotRerun(w *Desired) bool {
 // failInterrupted fails a pod that has lost its sandbox or must leave the node. It applies only if the pod has restartPolicy
 // Never and may have started. The phase becomes Failed only after all containers have stopped.
 func (m *Machine) failInterrupted(w *Desired, s *Observed) {
-	if !m.cannotRerun(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
+	if !m.cannotRerun(w) || m.evictedMessage != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return
 	}
 	kind, reason, cause := spec.EventWarning, "", ""
@@ -31,9 +31,9 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	default:
 		return
 	}
-	m.evicted, m.evictedReason = cause+"; with restartPolicy Never the pod does not run again", reason
+	m.evictedMessage, m.evictedReason = cause+"; with restartPolicy Never the pod does not run again", reason
 	m.fenced, m.changed = false, true
-	m.event(kind, reason, m.evicted, "")
+	m.event(kind, reason, m.evictedMessage, "")
 }
 
 // completed reports whether the containers have exited by themselves, so that their exit codes decide the phase.

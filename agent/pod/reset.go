@@ -34,7 +34,7 @@ func hasResetRule(c *spec.Container) bool {
 // (rule 8.4).
 func (m *Machine) markResets(w *Desired) {
 	m.resetting = false
-	if w.stopping() || m.fenced || m.evicted != "" || m.status.Phase.Final() {
+	if w.stopping() || m.fenced || m.evictedMessage != "" || m.status.Phase.Final() {
 		return
 	}
 	triggered := false

@@ -25,8 +25,8 @@ func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodSt
 		}
 	}
 	st.Phase = m.phase(w, s)
-	if m.evicted != "" && st.Phase == spec.PhaseFailed {
-		st.Reason, st.Message = cmp.Or(m.evictedReason, ReasonEvicted), m.evicted
+	if m.evictedMessage != "" && st.Phase == spec.PhaseFailed {
+		st.Reason, st.Message = cmp.Or(m.evictedReason, ReasonEvicted), m.evictedMessage
 	}
 	m.conditions(now, w, s, &st)
 	return st
@@ -99,7 +99,7 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	}
 	if w.stopping() {
 		switch {
-		case m.stopped && m.evicted != "" && m.cannotRerun(w):
+		case m.stopped && m.evictedMessage != "" && m.cannotRerun(w):
 			return spec.PhaseFailed
 		case m.stopped && (w.Pod.Deleting() || m.cannotRerun(w)):
 			if m.allExitedZero() {
@@ -111,9 +111,9 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	}
 	over, running := m.finished(w), m.pending(StartContainer, "") || m.any((*container).running)
 	switch {
-	case m.evicted != "" && !running:
+	case m.evictedMessage != "" && !running:
 		return spec.PhaseFailed
-	case m.evicted != "", over && running:
+	case m.evictedMessage != "", over && running:
 		return cmp.Or(m.status.Phase, spec.PhasePending)
 	case m.initFailed(w):
 		return spec.PhaseFailed
