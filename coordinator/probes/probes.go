@@ -422,17 +422,17 @@ func (t *Table) Count(r spec.Result) int {
 // List returns one Row for each probe that matches f, sorted by namespace, pod name, pod UID, container and probe kind.
 func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
 
-// Page returns up to n matching rows, in the same order as List. If n is negative, there is no limit. The callback noLater
+// Page returns up to n matching rows, in the same order as List. If n is negative, there is no limit. The callback onEarlierPage
 // reports whether a row belongs to an earlier page. Pass nil for the first page.
-func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
+func (t *Table) Page(f Filter, onEarlierPage func(*Row) bool, n int) []Row {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	pods := t.orderLocked()
-	if noLater != nil {
+	if onEarlierPage != nil {
 		// The previous page may contain only some of a pod's probes, so start one pod earlier.
 		first := sort.Search(len(pods), func(i int) bool {
 			row := pods[i].probes[0].row()
-			return !noLater(&row)
+			return !onEarlierPage(&row)
 		})
 		pods = pods[max(0, first-1):]
 	}
@@ -444,7 +444,7 @@ func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 		if !f.matches(e) {
 			continue
 		}
-		if row := e.rowWithLast(); noLater == nil || !noLater(&row) {
+		if row := e.rowWithLast(); onEarlierPage == nil || !onEarlierPage(&row) {
 			rows = append(rows, row)
 		}
 	}
