@@ -38,7 +38,7 @@ type world struct {
 type agent struct {
 	name     string
 	failing  bool
-	word     spec.RestartReport
+	report   spec.RestartReport
 	last     time.Time
 	restarts int
 }
@@ -83,7 +83,7 @@ func (w *world) bind(name string) {
 	}
 	w.put(store.PodKey(p.Key()), p)
 	epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-" + name, Class: spec.Fast})
-	w.pods[name] = &agent{name: name, word: spec.RestartReport{UID: p.UID, Epoch: epoch}}
+	w.pods[name] = &agent{name: name, report: spec.RestartReport{UID: p.UID, Epoch: epoch}}
 }
 
 func (w *world) permit(name string) (spec.RestartPermit, bool) {
@@ -119,13 +119,13 @@ func (w *world) settle() {
 		for _, name := range w.names() {
 			a := w.pods[name]
 			g, _ := w.permit(name)
-			a.word.Allowed, a.word.Version = g.Allowed, g.Version
+			a.report.Allowed, a.report.Version = g.Allowed, g.Version
 			if a.failing && g.Allowed {
-				a.failing, a.word.Restarted, a.word.Live, a.last = false, true, false, time.Now()
+				a.failing, a.report.Restarted, a.report.Live, a.last = false, true, false, time.Now()
 				a.restarts++
 			}
-			a.word.Deferred = a.failing
-			report := a.word
+			a.report.Deferred = a.failing
+			report := a.report
 			if report.Restarted {
 				report.Ago = time.Since(a.last)
 			}
@@ -286,7 +286,7 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods deferred", s, w.restarted(), deployments, pods)
 		}
 		for _, a := range w.pods {
-			a.failing, a.word.Live = false, true
+			a.failing, a.report.Live = false, true
 		}
 		w.settle()
 		if why, known := w.table.DeferralReason("d"); why != "" || !known {
@@ -379,7 +379,7 @@ func TestReportsFromOtherNodesAreIgnored(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(3, "")
 		w.bind("a")
-		held := w.pods["a"].word
+		held := w.pods["a"].report
 		held.Deferred = true
 		w.table.Observe("elsewhere", []spec.RestartReport{held})
 		held.Epoch++
@@ -401,7 +401,7 @@ func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
 				if indexed {
 					w.table.fill(v)
 				}
-				report := w.pods["a"].word
+				report := w.pods["a"].report
 				report.Deferred = true
 				w.table.Observe("node-a", []spec.RestartReport{report})
 				w.table.pass()
