@@ -69,14 +69,14 @@ type fixture struct {
 	answers     []*agentv1.AnswerRequest
 	asked       *agentv1.Ask
 	// onAsk, if set, handles the calls of Ask. The answers field is then ignored.
-	onAsk     func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error
-	command   func(ctx context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
-	explain   string
-	nowhere   string
-	moveErr   error
-	forgotten []spec.ObjectName
-	created   []string
-	frozen    string
+	onAsk       func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error
+	onExec      func(ctx context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
+	explain     string
+	explainMove string
+	moveErr     error
+	forgotten   []spec.ObjectName
+	created     []string
+	frozen      string
 	// deferredUID is the UID of the Deployment that has deferred restarts.
 	deferredUID string
 }
@@ -113,7 +113,7 @@ func (w *fixture) Exec(
 	ctx context.Context, _ string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
 ) error {
 	w.asked = ask
-	return w.command(ctx, input, receive)
+	return w.onExec(ctx, input, receive)
 }
 
 func (w *fixture) Frozen() string { return w.frozen }
@@ -131,7 +131,7 @@ func (w *fixture) Forget(_ context.Context, n spec.ObjectName) error {
 	return nil
 }
 
-func (w *fixture) ExplainMove(*fleet.Pod) string { return w.nowhere }
+func (w *fixture) ExplainMove(*fleet.Pod) string { return w.explainMove }
 
 func (w *fixture) Evict(ctx context.Context, p *fleet.Pod, txn store.Txn) error {
 	txn.If = append(txn.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})

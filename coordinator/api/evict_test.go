@@ -142,10 +142,10 @@ func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 	w := serve(t)
 	w.running(2, true)
 	w.budget("most", nil, numberOf(1))
-	w.nowhere = "0/2 nodes fit: 2 cordoned"
+	w.explainMove = "0/2 nodes fit: 2 cordoned"
 	_, err := w.evict("web-0")
 	wantStatus(t, "no node fits", err, codes.FailedPrecondition, "NO_OTHER_NODE")
-	w.nowhere = ""
+	w.explainMove = ""
 	if done, err := w.evict("web-0"); err != nil || done != musterv1.Eviction_EVICTION_MOVE {
 		t.Fatalf("%v, %v", done, err)
 	}

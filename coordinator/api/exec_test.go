@@ -42,7 +42,7 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
 		in := (<-input).GetStdin()
 		if !(<-input).GetStdinClosed() {
 			t.Error("the input was not closed")
@@ -67,7 +67,7 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 	w := serve(t)
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true
-	w.command = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -96,14 +96,14 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 			t.Errorf("%s: %v, want it to name %s", name, err, c.want)
 		}
 	}
-	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
 		return receive(&agentv1.InteractRequest{
 			Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_START", Message: "no such file"}},
 		})
 	}
 	_, err := w.exec(t, right)
 	wantStatus(t, "cannot start", err, codes.FailedPrecondition, "CANNOT_START")
-	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
 	_, err = w.exec(t, right)

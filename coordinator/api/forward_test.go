@@ -45,7 +45,7 @@ func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
 	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
 		_ = receive(&agentv1.InteractRequest{})
 		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Connected{Connected: true}})
 		in := (<-input).GetStdin()
@@ -75,20 +75,20 @@ func TestPortForwardErrors(t *testing.T) {
 	w := serve(t)
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
 		return receive(&agentv1.InteractRequest{
 			Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_CONNECT", Message: "nothing listens there"}},
 		})
 	}
 	_, err := w.forward(t, toPort("a", 80))
 	wantStatus(t, "connection refused", err, codes.FailedPrecondition, "CANNOT_CONNECT")
-	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
 	if _, err := w.forward(t, toPort("a", 80)); err == nil || !strings.Contains(err.Error(), "unexpectedly") {
 		t.Errorf("the agent closes the stream without a response: %v", err)
 	}
-	w.command = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {
+	w.onExec = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
