@@ -53,7 +53,7 @@ type Recorder struct {
 
 	mu      sync.Mutex
 	events  map[key]*entry
-	objects map[spec.ObjectRef]*object
+	objects map[spec.ObjectRef]*objectLimiter
 	// fresh lists the events that Next has never returned, oldest first.
 	fresh []*entry
 	// repeated contains the events that Recorder.Next has already returned, and that have occurred again since then.
@@ -67,15 +67,15 @@ type key struct {
 }
 
 type entry struct {
-	key     key
-	event   spec.Event
-	written time.Time
+	key       key
+	event     spec.Event
+	delivered time.Time
 	// dirty is true if the event is new, or has changed since Recorder.Next last returned it.
 	dirty bool
 }
 
-// object is the rate limiter for the events about one API object. All containers of a pod share one limiter.
-type object struct {
+// objectLimiter is the rate limiter for the events about one API object. All containers of a pod share one limiter.
+type objectLimiter struct {
 	tokens   float64
 	filled   time.Time
 	messages map[[2]string][]seen
@@ -90,7 +90,7 @@ type seen struct {
 func New(source, node string) *Recorder {
 	return &Recorder{
 		source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{},
-		repeated: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*object{},
+		repeated: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*objectLimiter{},
 	}
 }
 
@@ -168,21 +168,21 @@ func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	for len(r.fresh) > 0 && len(events) < n {
 		e := r.fresh[0]
 		r.fresh = r.fresh[1:]
-		e.written, e.dirty = now, false
+		e.delivered, e.dirty = now, false
 		events = append(events, e.event)
 	}
 	if len(events) > 0 {
 		return events, time.Time{}
 	}
 	for e := range r.repeated {
-		due := e.written.Add(WriteEvery)
+		due := e.delivered.Add(WriteEvery)
 		switch {
 		case now.Before(due):
 			if next.IsZero() || due.Before(next) {
 				next = due
 			}
 		case len(events) < n:
-			e.written, e.dirty = now, false
+			e.delivered, e.dirty = now, false
 			delete(r.repeated, e)
 			events = append(events, e.event)
 		}
@@ -221,7 +221,7 @@ func (r *Recorder) evictLocked() {
 	r.dropped += uint64(before - len(r.fresh))
 }
 
-func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
+func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *objectLimiter {
 	ref.FieldPath = ""
 	o := r.objects[ref]
 	if o != nil {
@@ -242,17 +242,17 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		}
 		delete(r.objects, pick)
 	}
-	o = &object{tokens: Burst, filled: now, messages: map[[2]string][]seen{}}
+	o = &objectLimiter{tokens: Burst, filled: now, messages: map[[2]string][]seen{}}
 	r.objects[ref] = o
 	return o
 }
 
-func (o *object) refill(now time.Time) {
+func (o *objectLimiter) refill(now time.Time) {
 	o.tokens = min(Burst, o.tokens+float64(now.Sub(o.filled))/float64(Refill))
 	o.filled = now
 }
 
-func (o *object) take(now time.Time) bool {
+func (o *objectLimiter) take(now time.Time) bool {
 	o.refill(now)
 	if o.tokens < 1 {
 		return false
@@ -264,7 +264,7 @@ func (o *object) take(now time.Time) bool {
 // shouldCombine reports whether an event must be combined with similar events. This is the case if the object recently had
 // SimilarMax other messages with the same event type and reason. If the result is false, the message is remembered for later
 // calls.
-func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
+func (o *objectLimiter) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })
 	switch {
