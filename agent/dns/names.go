@@ -199,8 +199,8 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 		return f, len(f.addresses) > 0
 	case 2:
 		name, named := strings.CutPrefix(host[0], "_")
-		protocol, of := strings.CutPrefix(host[1], "_")
-		if !named || !of {
+		protocol, hasProtocol := strings.CutPrefix(host[1], "_")
+		if !named || !hasProtocol {
 			return lookupResult{}, false
 		}
 		f.ports = portsOf(endpoints, func(p spec.EndpointPort) bool {

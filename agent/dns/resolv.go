@@ -29,18 +29,18 @@ func ResolvConf(p *spec.Pod, server, node string) string {
 	var servers, searches []string
 	var options []spec.DNSOption
 	if s.DNSPolicy != spec.DNSNone {
-		own, err := dns.ClientConfigFromReader(strings.NewReader(node))
+		nodeConf, err := dns.ClientConfigFromReader(strings.NewReader(node))
 		if err != nil {
-			own = &dns.ClientConfig{}
+			nodeConf = &dns.ClientConfig{}
 		}
 		if cluster {
 			domain := strings.TrimSuffix(Domain, ".")
 			searches = []string{p.Namespace + ".svc." + domain, "svc." + domain, domain}
 			servers, options = []string{server}, []spec.DNSOption{{Name: "ndots", Value: "5"}}
 		} else {
-			servers = own.Servers
+			servers = nodeConf.Servers
 		}
-		searches = append(searches, own.Search...)
+		searches = append(searches, nodeConf.Search...)
 	}
 	if d := s.DNS; d != nil {
 		servers, searches = append(servers, d.Nameservers...), append(searches, d.Searches...)

@@ -205,8 +205,8 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 		if err != nil {
 			return nil, nil, err
 		}
-		is := packets.LocalAddr().(*net.UDPAddr).Port
-		conns, err := free.Listen(ctx, "tcp4", net.JoinHostPort(at.IP.String(), strconv.Itoa(is)))
+		udpPort := packets.LocalAddr().(*net.UDPAddr).Port
+		conns, err := free.Listen(ctx, "tcp4", net.JoinHostPort(at.IP.String(), strconv.Itoa(udpPort)))
 		if err != nil {
 			packets.Close()
 			return nil, nil, err
