@@ -214,8 +214,8 @@ func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int,
 	}
 	const name = "muster_otlp_spans_dropped_total"
 	err := m.Observe(Help{name: "Spans dropped because the queue was full or their export failed."}, func(report Report) {
-		report(name, float64(q.full.Load()), "reason", "queue")
-		report(name, float64(q.refused.Load()), "reason", "export")
+		report(name, float64(q.droppedQueueFull.Load()), "reason", "queue")
+		report(name, float64(q.droppedExportFailed.Load()), "reason", "export")
 	})
 	if err != nil {
 		return nil, err
@@ -256,8 +256,8 @@ func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) 
 // spans silently.
 type spanQueue struct {
 	sdktrace.SpanProcessor
-	size                   int64
-	waiting, full, refused atomic.Int64
+	size                                           int64
+	waiting, droppedQueueFull, droppedExportFailed atomic.Int64
 }
 
 // OnEnd queues or drops a finished span. It never blocks.
@@ -267,7 +267,7 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 	}
 	if q.waiting.Add(1) > q.size {
 		q.waiting.Add(-1)
-		q.full.Add(1)
+		q.droppedQueueFull.Add(1)
 		return
 	}
 	q.SpanProcessor.OnEnd(s)
@@ -284,7 +284,7 @@ func (e *spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnl
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	e.queue.waiting.Add(-int64(len(spans)))
 	if err != nil {
-		e.queue.refused.Add(int64(len(spans)))
+		e.queue.droppedExportFailed.Add(int64(len(spans)))
 	}
 	e.status.record(err)
 	return nil
