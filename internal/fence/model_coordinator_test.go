@@ -30,19 +30,19 @@ type conn struct {
 // run simulates one coordinator process, which acts as the leader and grants all leases.
 type run struct {
 	process
-	w        *world
-	id       string
-	view     snap
-	feedAt   time.Duration
-	grantors [modelNodes]*Grantor
-	sealers  [modelNodes]*Sealer
-	conns    [modelNodes]*conn
-	wrong    [modelNodes]bool // the node is wrongly considered Lost
-	lostAt   [modelNodes]time.Duration
-	start    time.Duration
-	stopping bool
-	early    bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
-	held     [modelNodes]bool
+	w           *world
+	id          string
+	view        snap
+	feedAt      time.Duration
+	grantors    [modelNodes]*Grantor
+	sealers     [modelNodes]*Sealer
+	conns       [modelNodes]*conn
+	wronglyLost [modelNodes]bool // the node is wrongly considered Lost
+	lostAt      [modelNodes]time.Duration
+	start       time.Duration
+	stopping    bool
+	early       bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
+	held        [modelNodes]bool
 }
 
 func (w *world) startRun(after time.Duration) {
@@ -260,13 +260,13 @@ func (r *run) lead() {
 	for i := range r.sealers {
 		r.sealers[i].Observe(now, r.view.leases[i], r.view.leaseAt[i])
 		if w.chance(w.f.wrong * 0.1) {
-			r.wrong[i] = !r.wrong[i]
+			r.wronglyLost[i] = !r.wronglyLost[i]
 		}
 		at, ok := r.grantors[i].Received()
 		if !ok {
 			at = r.start
 		}
-		lost[i] = now-at > 2500*ms || r.wrong[i] && !w.calm
+		lost[i] = now-at > 2500*ms || r.wronglyLost[i] && !w.calm
 		if !lost[i] {
 			r.lostAt[i] = 0
 		} else if r.lostAt[i] == 0 {

@@ -84,26 +84,26 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 
 // Next returns the next step. The caller reads the pod's lease deadline from the memory shared with the agent, and passes it as
 // "page". The value 0 means that the agent has reused the pod's slot in that memory for another binding.
-func (s *Supervisor) Next(now, page time.Duration) Step {
+func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 	switch {
 	case s.stage == ended:
 		return Step{Action: Wait, Until: now + time.Hour}
-	case s.armed == 0 && page-now < MinTimeToStart:
+	case s.armed == 0 && sharedDeadline-now < MinTimeToStart:
 		s.stage = ended
 		return Step{Action: Refuse}
-	case page == 0:
+	case sharedDeadline == 0:
 		// Another binding now uses the pod's slot in shared memory. Kill the pod now, and do not write to the slot.
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:
-		s.armed, s.stage = min(s.pending, page), polling
+		s.armed, s.stage = min(s.pending, sharedDeadline), polling
 		return Step{Action: Arm, At: s.armed}
-	case page != s.armed:
-		s.pending, s.stage = page, arming
+	case sharedDeadline != s.armed:
+		s.pending, s.stage = sharedDeadline, arming
 		if s.publishAfterArming {
-			return s.Next(now, page)
+			return s.Next(now, sharedDeadline)
 		}
-		s.published = max(page, s.armed)
+		s.published = max(sharedDeadline, s.armed)
 		return Step{Action: Publish, At: s.published}
 	case s.published != s.armed:
 		s.published = s.armed
@@ -119,8 +119,8 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 
 // MayStart reports whether a container may start. The pod's lease and its kill timer must both have at least MinTimeToStart left.
 // The second argument is the lease deadline, as read from the memory shared with the agent.
-func (s *Supervisor) MayStart(now, page time.Duration) bool {
-	if s.stage == ended || page-now < MinTimeToStart {
+func (s *Supervisor) MayStart(now, sharedDeadline time.Duration) bool {
+	if s.stage == ended || sharedDeadline-now < MinTimeToStart {
 		return false
 	}
 	return s.startBeforeArming || s.armed-now >= MinTimeToStart
