@@ -145,15 +145,15 @@ func (h *host) has(pid int) bool {
 	for {
 		var st unix.Stat_t
 		err := unix.Fstat(fd, &st)
-		parent, above := unix.IoctlRetInt(fd, unix.NS_GET_PARENT)
+		parent, parentErr := unix.IoctlRetInt(fd, unix.NS_GET_PARENT)
 		unix.Close(fd)
 		if err == nil && st.Ino == h.pidNS {
-			if above == nil {
+			if parentErr == nil {
 				unix.Close(parent)
 			}
 			return true
 		}
-		if above != nil { // reached the outermost visible namespace
+		if parentErr != nil { // reached the outermost visible namespace
 			return false
 		}
 		fd = parent
