@@ -402,7 +402,7 @@ func evaluate(read []byte, full bool) (stage, Result) {
 	case state == partial:
 		return wait, Result{}
 	}
-	switch want := min(head.length, MaxOutput); {
+	switch want := min(head.contentLength, MaxOutput); {
 	case head.size+want > bufferSize:
 		return fallBack, Result{}
 	case len(read) < head.size+want:
@@ -456,8 +456,8 @@ type poller struct {
 	spare []socket
 	// serving is set while the serve goroutine is running.
 	serving bool
-	// next is when to check for timeouts. No pending attempt has an earlier deadline.
-	next time.Time
+	// nextDeadline is when to check for timeouts. No pending attempt has an earlier deadline.
+	nextDeadline time.Time
 
 	// The remaining fields are scratch space for the serve goroutine.
 	buf    [bufferSize]byte
@@ -490,8 +490,8 @@ func (w *poller) add(c *conn) error {
 	}
 	w.free, p.conn = w.free[:len(w.free)-1], c
 	w.count++
-	if end := c.deadline; w.count == 1 || end.Before(w.next) {
-		w.next = end
+	if end := c.deadline; w.count == 1 || end.Before(w.nextDeadline) {
+		w.nextDeadline = end
 		_ = w.poll.SetReadDeadline(end) // cannot fail for an open, pollable file
 	}
 	if !w.serving {
@@ -593,8 +593,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	if at.Before(now) {
 		at = now.Add(sweepInterval)
 	}
-	if w.next.Before(at) {
-		at = w.next
+	if w.nextDeadline.Before(at) {
+		at = w.nextDeadline
 	}
 	_ = w.poll.SetReadDeadline(at)
 	return true
@@ -638,7 +638,7 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.next = now.Add(time.Hour)
+	w.nextDeadline = now.Add(time.Hour)
 	for i := range w.slots {
 		c := w.slots[i].conn
 		if c == nil || c.next != wait {
@@ -646,8 +646,8 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 		}
 		end := c.deadline
 		if end.After(now) && c.ctx.Err() == nil {
-			if end.Before(w.next) {
-				w.next = end
+			if end.Before(w.nextDeadline) {
+				w.nextDeadline = end
 			}
 			continue
 		}

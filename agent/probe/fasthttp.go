@@ -189,14 +189,14 @@ type head struct {
 	// size is the length of the status line and headers in bytes.
 	size   int
 	status int
-	// length is the Content-Length, or -1 if that header has not been seen.
-	length int
+	// contentLength is the Content-Length, or -1 if that header has not been seen.
+	contentLength int
 }
 
 // parse parses the status line and headers in b. At the first unusual line, it returns the state "unsupported", so that net/http
 // takes over. It does not wait for more lines, because net/http may reject the unusual line immediately.
 func (h *head) parse(b []byte) parseState {
-	*h = head{length: -1}
+	*h = head{contentLength: -1}
 	for at := 0; ; {
 		end := bytes.IndexByte(b[at:], '\n')
 		if end < 0 {
@@ -213,7 +213,7 @@ func (h *head) parse(b []byte) parseState {
 				return unsupported
 			}
 		case len(line) == 0:
-			if h.length < 0 {
+			if h.contentLength < 0 {
 				return unsupported
 			}
 			h.size = at + end + 1
@@ -249,15 +249,15 @@ func (h *head) field(line []byte) bool {
 	switch {
 	case bytes.EqualFold(name, []byte("Content-Length")):
 		value = bytes.Trim(value, " \t")
-		if h.length >= 0 || len(value) < 1 || len(value) > 9 {
+		if h.contentLength >= 0 || len(value) < 1 || len(value) > 9 {
 			return false
 		}
-		h.length = 0
+		h.contentLength = 0
 		for _, c := range value {
 			if c < '0' || c > '9' {
 				return false
 			}
-			h.length = 10*h.length + int(c-'0')
+			h.contentLength = 10*h.contentLength + int(c-'0')
 		}
 	case bytes.EqualFold(name, []byte("Transfer-Encoding")), bytes.EqualFold(name, []byte("Trailer")):
 		return false
