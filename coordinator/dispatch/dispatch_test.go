@@ -47,9 +47,9 @@ type world struct {
 
 	delivered chan int64
 
-	mu     sync.Mutex
-	events []spec.Event
-	guards fakeLimiter
+	mu      sync.Mutex
+	events  []spec.Event
+	limiter fakeLimiter
 
 	authority authority
 }
@@ -98,7 +98,7 @@ func serve(t *testing.T) *world {
 	}
 	w.d = New(Config{Owner: "me", Version: "0.1.0", GossipSeeds: func() []string { return nil }}, Deps{
 		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
-		Events: w, Authority: &w.authority, Restarts: &w.guards,
+		Events: w, Authority: &w.authority, Restarts: &w.limiter,
 		Delivered: func(_ string, epoch int64) { w.delivered <- epoch },
 		Log:       log,
 	})

@@ -34,14 +34,14 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 func (s *session) mark(node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.marked[node] = true
+	s.changedRoutes[node] = true
 }
 
 func (s *session) takeMarked() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	marked := s.marked
-	s.marked = map[string]bool{}
+	marked := s.changedRoutes
+	s.changedRoutes = map[string]bool{}
 	return marked
 }
 
@@ -79,10 +79,10 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 			removed = append(removed, name)
 		}
 	}
-	if !full && own == s.sentOwn && len(nodes) == 0 && len(removed) == 0 {
+	if !full && own == s.sentPodCIDR && len(nodes) == 0 && len(removed) == 0 {
 		return nil
 	}
-	s.sentOwn = own
+	s.sentPodCIDR = own
 	for first := true; first || len(nodes)+len(removed) > 0; first = false {
 		n, r := min(nodesChunk, len(nodes)), min(nodesChunk, len(removed))
 		m := &agentv1.Network{

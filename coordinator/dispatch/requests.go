@@ -191,12 +191,12 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 
 // findRequest returns the request that an agent is responding to. The agent must respond on the connection that carried the
 // request. It must call the Interact RPC if the request streams input, as exec does, and the Answer RPC otherwise.
-func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
+func (d *Dispatch) findRequest(ctx context.Context, id uint64, interactive bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if q := d.requests.get(id); q != nil && q.to.node == node && q.to.remote == remote(ctx) && command == (q.input != nil) {
+	if q := d.requests.get(id); q != nil && q.to.node == node && q.to.remote == remote(ctx) && interactive == (q.input != nil) {
 		return q, nil
 	}
 	return nil, errRequestGone

@@ -47,7 +47,7 @@ func (g *fakeLimiter) Observe(node string, reports []spec.RestartReport) {
 
 func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	w := serve(t)
-	w.guards.set("uid-a", spec.RestartPermit{Allowed: true, Version: 3})
+	w.limiter.set("uid-a", spec.RestartPermit{Allowed: true, Version: 3})
 	w.bind("a", "node-1")
 	w.bind("bare", "node-1")
 	a := w.connect(1)
@@ -62,13 +62,13 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 		got[0].GetReleaseAfter().AsDuration() != time.Minute {
 		t.Fatalf("permits %v, want the permit of pod a", got)
 	}
-	w.guards.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
+	w.limiter.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
 	w.d.Wake([]string{"node-1", "node-none"})
 	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetHolding() || got[0].GetVersion() != 4 {
 		t.Errorf("permits %v, want the changed permit", got)
 	}
 	w.d.Wake([]string{"node-1"}) // nothing has changed, so this must not send a message
-	w.guards.set("uid-b", spec.RestartPermit{})
+	w.limiter.set("uid-b", spec.RestartPermit{})
 	w.bind("b", "node-1")
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetGuarded() {
 		t.Errorf("delta %v, want b, guarded", d)
@@ -80,7 +80,7 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 
 func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	w := serve(t)
-	w.guards.set("uid-a", spec.RestartPermit{})
+	w.limiter.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)
 	a.open()
 	say := func(report *agentv1.RestartWord) {
@@ -90,14 +90,14 @@ func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", Epoch: 2, Version: 5, Held: true, RestartedAgo: durationpb.New(time.Second), Live: true})
 	want := spec.RestartReport{UID: "node-1/uid-a", Epoch: 2, Version: 5, Deferred: true, Restarted: true, Ago: time.Second, Live: true}
-	if got := <-w.guards.received; got != want {
+	if got := <-w.limiter.received; got != want {
 		t.Errorf("the limiter received %+v, want %+v", got, want)
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
 	if _, err := a.stream.Recv(); err == nil {
 		t.Error("a negative duration was accepted")
 	}
-	if len(w.guards.received) != 0 {
+	if len(w.limiter.received) != 0 {
 		t.Error("the invalid report reached the limiter")
 	}
 }

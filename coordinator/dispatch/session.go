@@ -74,20 +74,20 @@ type session struct {
 	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
 	sent         map[string]sentPod
 	sentNodes    map[string]spec.NetworkNode // by name
-	sentOwn      netip.Prefix
+	sentPodCIDR  netip.Prefix
 	sentServices map[spec.ObjectName]*spec.ServiceRoute
 	sentConfigs  map[spec.ConfigKey]int64
 	sentPermits  []spec.RestartPermit
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
-	// old contains the node's replaced or deleted bindings, whose pods may still be running. An entry is removed when the agent
+	// unreportedOldBindings contains the node's replaced or deleted bindings, whose pods may still be running. An entry is removed when the agent
 	// reports the pod's status. Only the goroutine that receives the agent's messages uses this map.
-	old map[bindingID]store.Key
+	unreportedOldBindings map[bindingID]store.Key
 
-	mu      sync.Mutex
-	marked  map[string]bool // nodes whose routes may have changed; "" means all
-	handles handles
+	mu            sync.Mutex
+	changedRoutes map[string]bool // nodes whose routes may have changed; "" means all
+	handles       handles
 }
 
 // sentPod is the state of a pod as last sent to the agent.
@@ -146,7 +146,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		node: hello.GetNode(), number: hello.GetSession(), instance: hello.GetInstance(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, marked: map[string]bool{},
+		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, changedRoutes: map[string]bool{},
 		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{},
 	}
@@ -196,7 +196,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	}
 	// Load the node's bindings that have ended. They are never sent as assignments in this session, so the agent will not start
 	// their pods again.
-	if s.old, err = d.oldBindings(s); err != nil {
+	if s.unreportedOldBindings, err = d.oldBindings(s); err != nil {
 		return err
 	}
 	if err := d.sendPods(stream, s, true); err != nil {

@@ -129,7 +129,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		if !ok || p.notYours(v) {
 			ack.NotYours = append(ack.NotYours, &agentv1.HeldKey{Uid: report.UID, Epoch: report.Epoch})
 			notYours = append(notYours, report)
-			delete(s.old, bindingID{report.UID, report.Epoch})
+			delete(s.unreportedOldBindings, bindingID{report.UID, report.Epoch})
 			continue
 		}
 		d.statuses.of(name).put(p)
@@ -137,10 +137,10 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 	s.ack(ack)
 	// Once the agent has reported all its pods, s.old contains only pods that it did not report. Those pods are not running.
 	if batch.GetComplete() {
-		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
+		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.unreportedOldBindings))); err != nil {
 			return err
 		}
-		s.old = nil
+		s.unreportedOldBindings = nil
 	}
 	return d.releaseStopped(s, notYours)
 }
