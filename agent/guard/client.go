@@ -317,12 +317,12 @@ func (c *Client) monitor(ctx context.Context, outdated bool) {
 
 // outdated reports whether the running guard's executable differs from Config.Argv[0], as it does after an upgrade.
 func (c *Client) outdated() bool {
-	runs, err := os.Stat("/proc/" + strconv.Itoa(c.Info().PID) + "/exe")
+	running, err := os.Stat("/proc/" + strconv.Itoa(c.Info().PID) + "/exe")
 	if err != nil {
 		return false
 	}
 	own, err := os.Stat(c.cfg.Argv[0])
-	return err == nil && !os.SameFile(runs, own)
+	return err == nil && !os.SameFile(running, own)
 }
 
 func (c *Client) ping(ctx context.Context) error {

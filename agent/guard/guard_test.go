@@ -120,14 +120,14 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := ensure(t, dir)
-	reqCtx := func() fence.GuardStatus {
+	status := func() fence.GuardStatus {
 		a, err := query(c.Info().Addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return a
 	}
-	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 0 ||
+	if got := status(); got.Agent != fence.AgentRunning || got.Supervisors != 0 ||
 		got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
 		t.Errorf("got %+v", got)
 	}
@@ -135,18 +135,18 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 	sup, agent := sleeper(t), sleeper(t)
 	record(t, dir, "a-1", sup)
 	register(t, dir, agent)
-	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 1 {
+	if got := status(); got.Agent != fence.AgentRunning || got.Supervisors != 1 {
 		t.Errorf("got %+v, want running and 1", got)
 	}
 	if err := agent.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the agent to be suspended", func() bool { return reqCtx().Agent == fence.AgentStopped })
+	until(t, "the agent to be suspended", func() bool { return status().Agent == fence.AgentStopped })
 	agent.Process.Kill()
 	agent.Wait()
 	sup.Process.Kill()
 	sup.Wait()
-	if got := reqCtx(); got.Agent != fence.AgentDead || got.Supervisors != 0 {
+	if got := status(); got.Agent != fence.AgentDead || got.Supervisors != 0 {
 		t.Errorf("got %+v, want dead and 0", got)
 	}
 }
