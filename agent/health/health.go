@@ -51,21 +51,21 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 // For a new container instance, it resets the counters, resumes a paused probe, and sets the initial verdict for this kind of
 // probe (rules 5.2.4 and 5.3). If the instance was started before the agent restarted, the initial verdict is unknown (11.2). If
 // the container has exited, the verdict becomes failure, unless the probe is paused (5.2.6).
-func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
+func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 	before := t.verdict
-	if f.Instance != t.container.Instance {
+	if c.Instance != t.container.Instance {
 		t.last, t.run, t.paused = spec.ResultUnknown, 0, false
 		t.verdict = spec.ResultUnknown
-		if f.Instance != "" && !f.Adopted {
+		if c.Instance != "" && !c.Adopted {
 			t.verdict = initial(t.kind)
 		}
 		t.since = now
 	}
-	if t.kind == spec.Liveness && t.verdict == spec.ResultFailure && f.Deferred != t.container.Deferred {
-		t.paused = !f.Deferred
+	if t.kind == spec.Liveness && t.verdict == spec.ResultFailure && c.Deferred != t.container.Deferred {
+		t.paused = !c.Deferred
 	}
-	t.container = f
-	if f.Instance != "" && !f.Running && !t.paused {
+	t.container = c
+	if c.Instance != "" && !c.Running && !t.paused {
 		t.set(spec.ResultFailure, now)
 	}
 	return t.verdict != before
