@@ -157,10 +157,10 @@ func TestAllows(t *testing.T) {
 
 // evictionRead is a simulated eviction that has read the pods, but has not committed yet.
 type evictionRead struct {
-	pods  []Pod
-	state int // how many other evictions had committed before this eviction read the pods
-	pod   int
-	lost  int // how many times a pod had become unhealthy by itself before this eviction read the pods
+	pods      []Pod
+	evictions int // how many other evictions had committed before this eviction read the pods
+	pod       int
+	lost      int // how many times a pod had become unhealthy by itself before this eviction read the pods
 }
 
 // This test interleaves evictions with readiness changes and node losses. Each eviction has two steps, a read and a write. The
@@ -203,7 +203,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 			i := rapid.IntRange(0, n-1).Draw(t, "pod")
 			switch rapid.IntRange(0, 6).Draw(t, "step") {
 			case 0, 1:
-				under = append(under, evictionRead{pods: look(), state: state, pod: i, lost: lost})
+				under = append(under, evictionRead{pods: look(), evictions: state, pod: i, lost: lost})
 			case 2, 3:
 				if len(under) == 0 {
 					continue
@@ -213,7 +213,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				under = append(under[:k], under[k+1:]...)
 				p := &s.pods[s.pod]
 				before := Count(b, s.pods)
-				if p.Leaving || !Allows(b, before, p) || s.state != state {
+				if p.Leaving || !Allows(b, before, p) || s.evictions != state {
 					continue
 				}
 				wasReady := p.Ready && pods[s.pod].Ready
