@@ -131,8 +131,8 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the planned time of the attempt, before rounding. Later attempts are planned at whole periods after this time.
-	at moment
+	// periodStart is the planned time of the attempt, before rounding. Later attempts are planned at whole periods after this time.
+	periodStart moment
 	// due is when the attempt will start. It is the planned time, rounded up to a multiple of SlotWidth.
 	due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
@@ -230,7 +230,7 @@ func (p *Prober) Set(r Target) {
 	if w.tracker.Enabled() && !w.running && !w.queued {
 		now, next := p.clock.of(at), p.clock.of(w.tracker.OpensAt())
 		if r.Deferred {
-			next = max(next, w.at.add(r.Probe.Period))
+			next = max(next, w.periodStart.add(r.Probe.Period))
 		}
 		if next <= now {
 			next = now
@@ -306,7 +306,7 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 
 // queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
 func (p *Prober) queue(w *entry, periodStart, runAt moment) {
-	w.at, w.queued = periodStart, true
+	w.periodStart, w.queued = periodStart, true
 	if p.wheel.add(w, runAt, SlotWidth(w.request.Probe.Period)) {
 		wake.Notify(p.wake)
 	}
@@ -402,7 +402,7 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	} else {
 		r = &run{p: p, watched: watch{m: &p.monitor}}
 	}
-	r.entry, r.request, r.lag, r.made = w, w.request, lag, 0
+	r.entry, r.request, r.lag, r.attempts = w, w.request, lag, 0
 	if stats, changed := p.overload.begin(now, lag, w.request.Probe.Period); changed && p.cfg.Overload != nil {
 		p.cfg.Overload(stats)
 	}
@@ -411,13 +411,13 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 
 // run is one scheduled attempt of a probe, together with its retries. It makes at most maxAttempts attempts in total.
 type run struct {
-	p       *Prober
-	ctx     context.Context
-	entry   *entry
-	request *probe.Request
-	began   time.Time     // start of the current attempt
-	lag     time.Duration // how late the first attempt started
-	made    int           // number of finished attempts
+	p        *Prober
+	ctx      context.Context
+	entry    *entry
+	request  *probe.Request
+	began    time.Time     // start of the current attempt
+	lag      time.Duration // how late the first attempt started
+	attempts int           // number of finished attempts
 	// watched measures how long the agent process is stalled during the attempt. It is unused if Config.Late is set.
 	watched watch
 }
@@ -441,7 +441,7 @@ func (r *run) lateness() time.Duration {
 func (r *run) Done(res probe.Result) {
 	p, lateness := r.p, r.lateness()
 	defer p.wg.Done()
-	if r.made++; res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
+	if r.attempts++; res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
 		p.dispatch(r)
 		return
 	}
@@ -477,7 +477,7 @@ func (r *run) runAttempts() {
 		r.watch()
 		res := r.p.attempt(r.ctx, r.request)
 		lateness := r.lateness()
-		if r.made++; res.Outcome != spec.OutcomeErrored || r.made >= maxAttempts || r.ctx.Err() != nil {
+		if r.attempts++; res.Outcome != spec.OutcomeErrored || r.attempts >= maxAttempts || r.ctx.Err() != nil {
 			r.end(&res, lateness)
 			return
 		}
@@ -601,13 +601,13 @@ func (p *Prober) scheduleNext(w *entry, began moment) {
 		p.queue(w, now, now)
 		return
 	}
-	passed := max(0, began.sub(w.at))/period + 1
+	passed := max(0, began.sub(w.periodStart))/period + 1
 	if p.overload.active { // go to the back of the queue, so that all probes get an equal share
-		passed = max(1, now.sub(w.at)/period)
+		passed = max(1, now.sub(w.periodStart)/period)
 	}
-	next := w.at.add(passed * period)
+	next := w.periodStart.add(passed * period)
 	if soon := began.add(inconclusiveRetry); w.last == spec.OutcomeInconclusive && soon < next {
-		p.queue(w, w.at, max(soon, now)) // an extra attempt that does not shift the schedule
+		p.queue(w, w.periodStart, max(soon, now)) // an extra attempt that does not shift the schedule
 		return
 	}
 	if resultOf(w.last) == spec.ResultSuccess {

@@ -401,12 +401,12 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 				p := New(Config{StateChanged: func(spec.ProbeState) {}})
 				p.Set(livenessRow("p", time.Second))
 				w := p.entries[livenessRow("p", time.Second).ID]
-				due := w.at
+				due := w.periodStart
 				w.phase, w.last, p.overload.active = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
 				time.Sleep(c.began + c.took)
 				p.scheduleNext(w, due.add(c.began))
-				if next := w.due.sub(due); next < c.next || next > c.next+SlotWidth(time.Second) || w.at.sub(due) != c.then {
-					t.Errorf("the next attempt runs after %v, for the tick at %v; want %v, %v", next, w.at.sub(due), c.next, c.then)
+				if next := w.due.sub(due); next < c.next || next > c.next+SlotWidth(time.Second) || w.periodStart.sub(due) != c.then {
+					t.Errorf("the next attempt runs after %v, for the tick at %v; want %v, %v", next, w.periodStart.sub(due), c.next, c.then)
 				}
 			})
 		})

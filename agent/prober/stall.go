@@ -43,17 +43,17 @@ type watch struct {
 	after  time.Duration // delay from the start of the attempt until stalls are measured
 	joined bool
 	done   bool
-	// before is the total stall time (m.sum) when the monitor began to watch this attempt.
-	before time.Duration
-	// own is the stall time that this watch measured itself: the delay with which its timer fired.
-	own time.Duration
+	// sumAtJoin is the total stall time (m.sum) when the monitor began to watch this attempt.
+	sumAtJoin time.Duration
+	// timerDelay is the stall time that this watch measured itself: the delay with which its timer fired.
+	timerDelay time.Duration
 }
 
 // begin starts watching for CPU starvation of the agent during one probe attempt. The argument is the probe's timeout.
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
-	w.begun, w.after, w.joined, w.done, w.before, w.own = time.Now(), after, false, false, 0, 0
+	w.begun, w.after, w.joined, w.done, w.sumAtJoin, w.timerDelay = time.Now(), after, false, false, 0, 0
 	w.m.mu.Unlock()
 	if w.timer == nil {
 		w.timer = time.AfterFunc(after, w.join)
@@ -72,9 +72,9 @@ func (w *watch) join() {
 	}
 	now := time.Now()
 	if own := now.Sub(w.begun) - w.after; own > minDelay {
-		w.own = own
+		w.timerDelay = own
 	}
-	w.joined, w.before = true, m.sum+m.overdueLocked(now)
+	w.joined, w.sumAtJoin = true, m.sum+m.overdueLocked(now)
 	m.watching++
 	if !m.ticking {
 		m.ticking, m.lastTick = true, now
@@ -124,7 +124,7 @@ func (w *watch) end() time.Duration {
 		return 0
 	}
 	m.watching--
-	return w.own + max(0, m.sum+m.overdueLocked(now)-w.before)
+	return w.timerDelay + max(0, m.sum+m.overdueLocked(now)-w.sumAtJoin)
 }
 
 // significantStall reports whether the agent was stalled for long enough to explain a probe timeout.
