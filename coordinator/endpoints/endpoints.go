@@ -44,12 +44,12 @@ type label struct{ namespace, key, value string }
 
 // entry is one Service with its endpoints.
 type entry struct {
-	service *spec.Service      // nil if only an Endpoints object exists
-	manual  *spec.Endpoints    // written by a user; nil if the Service has a selector
-	route   *spec.ServiceRoute // cached result of Table.Route; reset to nil when the endpoints change
-	indexed label              // the key of this entry in Table.selecting
-	members map[string]backend // by the pod's name
-	changed int64              // store revision of the last change to the Service or its endpoints
+	service    *spec.Service      // nil if only an Endpoints object exists
+	manual     *spec.Endpoints    // written by a user; nil if the Service has a selector
+	route      *spec.ServiceRoute // cached result of Table.Route; reset to nil when the endpoints change
+	indexLabel label              // the key of this entry in Table.selecting
+	members    map[string]backend // by the pod's name
+	revision   int64              // store revision of the last change to the Service or its endpoints
 }
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
@@ -234,10 +234,10 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 		return false
 	case has:
 		e.members[pod] = is
-		e.changed = max(e.changed, m.revision)
+		e.revision = max(e.revision, m.revision)
 	default:
 		delete(e.members, pod)
-		e.changed = max(e.changed, revision)
+		e.revision = max(e.revision, revision)
 	}
 	return true
 }
@@ -267,7 +267,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
 	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
 	if old := t.services[name.Namespace][name.Name]; old != nil {
-		remove(t.selecting, old.indexed, name.Name)
+		remove(t.selecting, old.indexLabel, name.Name)
 		dirty[name] = true
 	}
 	if s == nil && manual == nil {
@@ -278,7 +278,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		}
 		return
 	}
-	e := &entry{service: s, manual: manual, changed: max(revision, changed)}
+	e := &entry{service: s, manual: manual, revision: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
 	if s == nil || !s.Spec.SelectsPods() {
@@ -286,13 +286,13 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 	uses := func(l label) int { return len(t.labelled[l]) + len(t.selecting[l]) }
 	for key, value := range s.Spec.Selector { // index the Service by its least common label, so that fewer pods need to be checked
-		if l := (label{name.Namespace, key, value}); e.indexed == (label{}) || uses(l) < uses(e.indexed) {
-			e.indexed = l
+		if l := (label{name.Namespace, key, value}); e.indexLabel == (label{}) || uses(l) < uses(e.indexLabel) {
+			e.indexLabel = l
 		}
 	}
-	put(t.selecting, e.indexed, name.Name, e)
+	put(t.selecting, e.indexLabel, name.Name, e)
 	e.manual, e.members = nil, map[string]backend{}
-	for pod, m := range t.labelled[e.indexed] {
+	for pod, m := range t.labelled[e.indexLabel] {
 		e.updatePod(pod, m, revision)
 	}
 }
@@ -328,7 +328,7 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	default:
 		return out, false
 	}
-	out.Revision = e.changed
+	out.Revision = e.revision
 	return out, true
 }
 
