@@ -103,7 +103,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	}
 	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
 	pe.limiter.enable(a.LimitRestarts)
-	if !pe.fenced || r.session > pe.fencedIn {
+	if !pe.fenced || r.session > pe.fencedSession {
 		pe.machine.Reassigned()
 		pe.fenced = false
 	}

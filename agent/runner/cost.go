@@ -18,7 +18,7 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) {
 		spent, instance := map[spec.ProbeKind]pod.ProbeUsage{}, ""
 		for _, kind := range spec.ProbeKinds {
 			id := spec.ProbeID{PodUID: pe.ref.UID, Container: c.Name, Kind: kind}
-			if row, ok := pe.rows[id]; ok && row.row.Running {
+			if row, ok := pe.probes[id]; ok && row.row.Running {
 				instance = row.row.Instance
 				cpu, attempts := r.deps.ProbeUsage(id)
 				spent[kind] = pod.ProbeUsage{CPU: cpu, Attempts: attempts}

@@ -136,9 +136,9 @@ func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
 		return nil
 	}
 	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
-		pe.links = links
+		pe.serviceLinks = links
 	}
-	return pe.links
+	return pe.serviceLinks
 }
 
 // variable returns the value of an environment variable, or false if its source is optional and missing.

@@ -80,19 +80,19 @@ type podEntry struct {
 	status spec.PodStatus
 	// stopped means that the pod has stopped permanently.
 	stopped bool
-	// durable means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
-	durable bool
+	// stopSaved means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
+	stopSaved bool
 	// fenced means that the pod was killed because its lease expired.
 	fenced bool
-	// fencedIn is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
+	// fencedSession is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
 	// start again.
-	fencedIn int64
-	slot     int
+	fencedSession int64
+	slot          int
 	// decided is when the pod's state machine last ran.
 	decided time.Time
 	// recheck is when the pod's state machine must run again, or zero if no time is set.
 	recheck  time.Time
-	rows     map[spec.ProbeID]rowState
+	probes   map[spec.ProbeID]probeSettings
 	removing bool
 	// written maps each volume to the version of its content that was last written.
 	written map[string]volumeVersion
@@ -102,8 +102,8 @@ type podEntry struct {
 	nextCostCheck time.Time
 	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
-	// links contains the environment variables for Services, as they were when a container last started.
-	links []string
+	// serviceLinks contains the environment variables for Services, as they were when a container last started.
+	serviceLinks []string
 	// pulls maps each container to the function that cancels its latest image pull.
 	pulls map[string]context.CancelFunc
 	// images maps each container to the image from its latest pull.
@@ -121,8 +121,8 @@ type podEntry struct {
 	sentAt time.Time
 }
 
-// rowState records the settings that the runner last passed to the prober for one probe.
-type rowState struct {
+// probeSettings records the settings that the runner last passed to the prober for one probe.
+type probeSettings struct {
 	row pod.Probe
 	ip  string
 }
@@ -145,7 +145,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 }
 
 func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.FailoverClass) *podEntry {
-	pe := &podEntry{ref: ref, pod: p, class: class, rows: map[spec.ProbeID]rowState{}, costs: map[string]*pod.ProbeCost{}}
+	pe := &podEntry{ref: ref, pod: p, class: class, probes: map[spec.ProbeID]probeSettings{}, costs: map[string]*pod.ProbeCost{}}
 	pe.hooks, pe.pulls, pe.images = map[string]context.CancelFunc{}, map[string]context.CancelFunc{}, map[string]*container.Image{}
 	r.pods[ref] = pe
 	return pe
@@ -203,7 +203,7 @@ func (r *Runner) syncDue() (next time.Time) {
 		if due {
 			r.syncLocked(pe)
 		}
-		if r.cfg.ProbeCPUWarning > 0 && len(pe.rows) > 0 && !now.Before(pe.nextCostCheck) {
+		if r.cfg.ProbeCPUWarning > 0 && len(pe.probes) > 0 && !now.Before(pe.nextCostCheck) {
 			r.checkProbeCostLocked(pe, now)
 		}
 		if pe.dirty {
@@ -381,7 +381,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	}
 	fenced := plan.Fenced && !pe.fenced
 	if fenced {
-		pe.fenced, pe.fencedIn = true, r.session
+		pe.fenced, pe.fencedSession = true, r.session
 		r.deps.Log.Warn("pod stopped because its lease expired", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		wake.Notify(r.reopen)
 	}
@@ -418,7 +418,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 			r.wg.Go(func() { r.runAction(r.ctx, pe, w, a) })
 		}
 	}
-	if pe.stopped && pe.durable && pe.removed {
+	if pe.stopped && pe.stopSaved && pe.removed {
 		r.forgetLocked(pe)
 	}
 }
@@ -449,25 +449,25 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 
 // syncProbesLocked adds, updates, removes and triggers the pod's probes according to the plan.
 func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
-	if len(plan.Probes) == 0 && len(pe.rows) == 0 {
+	if len(plan.Probes) == 0 && len(pe.probes) == 0 {
 		return
 	}
-	gone := maps.Clone(pe.rows)
+	gone := maps.Clone(pe.probes)
 	for _, row := range plan.Probes {
 		id := spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind}
-		state := rowState{row, plan.Status.PodIP}
+		state := probeSettings{row, plan.Status.PodIP}
 		delete(gone, id)
-		if pe.rows[id] == state {
+		if pe.probes[id] == state {
 			continue
 		}
-		pe.rows[id] = state
+		pe.probes[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started,
 			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred})
 	}
 	for id := range gone {
-		delete(pe.rows, id)
+		delete(pe.probes, id)
 		r.deps.Prober.Remove(id)
 	}
 	for _, row := range plan.Trigger {
@@ -501,7 +501,7 @@ func (pe *podEntry) active() bool {
 
 // forgetLocked removes a pod from r.pods and deletes its state file. The pod must have no processes left.
 func (r *Runner) forgetLocked(pe *podEntry) {
-	for id := range pe.rows {
+	for id := range pe.probes {
 		r.deps.Prober.Remove(id)
 	}
 	delete(r.pods, pe.ref)

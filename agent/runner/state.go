@@ -99,9 +99,9 @@ func (r *Runner) load() error {
 		pe := r.addEntry(rec.Ref, rec.Pod, rec.Class)
 		pe.stop, pe.stopReason, pe.removed, pe.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
 		pe.machine = pod.New(rec.Pod, &rec.Checkpoint, rec.Restarts, rec.Class != spec.Fenced)
-		pe.failover, pe.links = rec.Failover, rec.ServiceLinks
+		pe.failover, pe.serviceLinks = rec.Failover, rec.ServiceLinks
 		pe.limiter.restore(rec.Limiter)
-		pe.status, pe.stopped, pe.durable = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
+		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
 		if pe.fenced = rec.Checkpoint.Fenced; pe.fenced {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
@@ -211,7 +211,7 @@ func (r *Runner) erase(ref container.PodRef) bool {
 
 func (pe *podEntry) record() record {
 	return record{Version: stateVersion, Ref: pe.ref, Pod: pe.pod, Class: pe.class, Stop: pe.stop, Removed: pe.removed,
-		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, ServiceLinks: pe.links,
+		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, ServiceLinks: pe.serviceLinks,
 		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
 }
 
@@ -237,8 +237,8 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	if rec.Checkpoint.Status.Phase.Final() {
 		r.releaseAddressLocked(pe) // a finished pod is kept only for its logs, and needs no address
 	}
-	if rec.Checkpoint.Stopped && !pe.durable {
-		pe.durable = true
+	if rec.Checkpoint.Stopped && !pe.stopSaved {
+		pe.stopSaved = true
 		r.releaseLocked(pe)
 		r.queueStatusLocked(pe)
 		if pe.removed {

@@ -22,7 +22,7 @@ func (r *Runner) queueStatusLocked(pe *podEntry) {
 }
 
 func (pe *podEntry) reportedStatus() spec.ReportedStatus {
-	s := spec.ReportedStatus{UID: pe.ref.UID, Epoch: pe.ref.Epoch, Stopped: pe.stopped && pe.durable, Status: pe.status}
+	s := spec.ReportedStatus{UID: pe.ref.UID, Epoch: pe.ref.Epoch, Stopped: pe.stopped && pe.stopSaved, Status: pe.status}
 	if pe.pod == nil {
 		s.Status = spec.PodStatus{Phase: spec.PhaseRunning, PodIP: pe.seen.IP, Fence: pe.seen.Fence}
 	}
@@ -94,7 +94,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
 		// Skip a removed pod, unless the coordinator must still be told that the pod has stopped.
-		if r.pods[pe.ref] != pe && !pe.durable {
+		if r.pods[pe.ref] != pe && !pe.stopSaved {
 			continue
 		}
 		pe.unacked++
