@@ -38,7 +38,7 @@ func TestVerdictEdgeCases(t *testing.T) {
 
 func TestSmallLoopLagIsNotCompensated(t *testing.T) {
 	f := newFleet(3, 1)
-	f.late, f.silent["n1"] = MaxLoopLag, true
+	f.loopLag, f.silent["n1"] = MaxLoopLag, true
 	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
@@ -46,9 +46,9 @@ func TestSmallLoopLagIsNotCompensated(t *testing.T) {
 
 func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f := newFleet(3, 1)
-	f.late = time.Hour
+	f.loopLag = time.Hour
 	f.tick(time.Hour)
-	f.late, f.silent["n1"] = 0, true
+	f.loopLag, f.silent["n1"] = 0, true
 	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s, want Unreachable: past lag must not excuse later silence", f.node("n1").Stored)
 	}

@@ -47,8 +47,8 @@ const (
 	reconnectWaitPerNode = 5 * time.Millisecond
 	// maxReconnectWait limits the total time for which a leader waits for an agent to reconnect.
 	maxReconnectWait = 2 * time.Minute
-	// maxGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
-	maxGrace = 10 * time.Second
+	// maxReconnectGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
+	maxReconnectGrace = 10 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
 	// AnswerTTL limits how long a witness's answer is used. Every answer expires after 1.5 × AnswerTTL. While failover is frozen,

@@ -23,13 +23,13 @@ const (
 // fleet simulates the nodes and the store for a Tracker. After each Decide, it copies Plan.Status to the Stored fields of the nodes.
 type fleet struct {
 	Tracker
-	now    time.Duration
-	nodes  []Signals
-	silent map[string]bool // nodes that have stopped renewing
-	late   time.Duration
-	free   int
-	plan   Plan
-	writes int
+	now     time.Duration
+	nodes   []Signals
+	silent  map[string]bool // nodes that have stopped renewing
+	loopLag time.Duration
+	free    int
+	plan    Plan
+	writes  int
 }
 
 // newFleet returns n Ready nodes with one pod each, on separate machines and spread over the given number of zones.
@@ -68,7 +68,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 		}
 	}
 	f.plan = f.Decide(Input{
-		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.late, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free,
+		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free,
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
@@ -290,11 +290,11 @@ func TestSteadyFleetCausesNoWrites(t *testing.T) {
 func TestLoopLagDoesNotMakeNodesLate(t *testing.T) {
 	f := newFleet(3, 1)
 	f.silent["n1"], f.silent["n2"], f.silent["n3"] = true, true, true
-	f.late = 5 * sec
+	f.loopLag = 5 * sec
 	if f.tick(5 * sec); len(f.plan.Status) != 0 {
 		t.Errorf("the leader's own lag changed statuses: %+v", f.plan.Status)
 	}
-	f.late = 0
+	f.loopLag = 0
 	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Error("the silent node does not become Unreachable after the lag")
 	}
@@ -389,7 +389,7 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 		member   string
 		timeout  time.Duration
 	}{
-		"other nodes are reconnecting": {2000, true, "alive", MaxRenewalAge + maxGrace},
+		"other nodes are reconnecting": {2000, true, "alive", MaxRenewalAge + maxReconnectGrace},
 		"small fleet":                  {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
 		"no more nodes reconnect":      {2000, false, "alive", MaxRenewalAge},
 		"dead in gossip":               {2000, true, "dead", MaxRenewalAge},
@@ -404,7 +404,7 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 				f.reconnect(fmt.Sprint("n", i))
 			}
 			f.tick(100 * ms)
-			f.runFor(maxGrace)
+			f.runFor(maxReconnectGrace)
 		}
 		s := f.node("n1")
 		s.Member, f.silent["n1"] = c.member, true

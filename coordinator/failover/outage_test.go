@@ -116,7 +116,7 @@ func (w *network) step(d time.Duration) {
 		w.updateGossip(i, now)
 		w.checkNode(i, now)
 	}
-	w.late = max(0, d-100*ms)
+	w.loopLag = max(0, d-100*ms)
 	w.tick(d)
 }
 

@@ -90,7 +90,7 @@ func (n *node) awaitReconnect(in *Input) {
 // the coordinator busy, so it may be slow to read messages from agents and guards. A node that gossip reports as dead gets no
 // extra time.
 func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
-	grace := min(maxGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
+	grace := min(maxReconnectGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
 	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
 		return 0
 	}

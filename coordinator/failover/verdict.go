@@ -138,8 +138,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 
 // causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. For a Ready node,
 // every change is stored. For other nodes, only a change to or from "cut off from us" is stored, to save writes.
-func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
-	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
+func causeNeedsWrite(v spec.Verdict, stored, current string) bool {
+	return v == spec.VerdictReady && stored != current || isCutOff(stored) != isCutOff(current)
 }
 
 // setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
