@@ -16,9 +16,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/podnet"
 	"github.com/musterhq/muster/coordinator/servicenet"
-	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -134,7 +134,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		if errors.Is(err, store.ErrDamaged) {
 			return withRestoreHint(err, c.cfg.Etcd != nil)
 		}
-		if !errors.Is(err, serving.ErrLost) && !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
+		if !errors.Is(err, activelock.ErrLost) && !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
 			return err
 		}
 		c.cfg.Log.Error("coordinator stopped serving and is restarting", "err", err)

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
@@ -23,7 +24,6 @@ import (
 	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/restored"
-	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -71,8 +71,8 @@ type run struct {
 	secretKey *trust.SecretKey
 	codec     wire.Codec
 	db        *etcd.Store
-	claim     *serving.Claim // the exclusive right to use an external etcd; nil with the embedded etcd
-	store     store.Store    // accesses db, but writes fail after another coordinator has taken over an external etcd
+	claim     *activelock.Claim // the exclusive right to use an external etcd; nil with the embedded etcd
+	store     store.Store       // accesses db, but writes fail after another coordinator has taken over an external etcd
 	cache     *store.Cache
 	fleet     *fleet.SharedIndex
 

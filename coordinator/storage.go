@@ -16,10 +16,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/restored"
 	"github.com/musterhq/muster/coordinator/servicenet"
-	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -85,7 +85,7 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 	if used, _, err := r.db.List(ctx, store.Config); err == nil && len(used) > 0 && r.secretKey.New() {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
-	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
+	r.claim, err = activelock.Wait(ctx, activelock.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
 	// Restart the clock that measures lease expiry. The time spent waiting must not count, because another coordinator may have
 	// renewed node leases during that time.
 	r.start = time.Now()

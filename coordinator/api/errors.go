@@ -13,11 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 
+	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -74,7 +74,7 @@ var errorTable = []struct {
 	{store.ErrFull, codes.ResourceExhausted, "STORE_FULL"},
 	{store.ErrUnknown, codes.Unavailable, "OUTCOME_UNKNOWN"},
 	{store.ErrClosed, codes.Unavailable, "STOPPING"},
-	{serving.ErrLost, codes.Unavailable, "STOPPING"},
+	{activelock.ErrLost, codes.Unavailable, "STOPPING"},
 	{ErrExists, codes.AlreadyExists, "ALREADY_EXISTS"},
 	{ErrDeleting, codes.FailedPrecondition, "DELETING"},
 	{ErrNodeInUse, codes.FailedPrecondition, "NODE_IN_USE"},

@@ -1,4 +1,4 @@
-// Package serving is a lock that allows only one active coordinator on an external etcd. The fence is safe only if a single
+// Package activelock is a lock that allows only one active coordinator on an external etcd. The fence is safe only if a single
 // coordinator acknowledges the nodes' lease renewals. [Wait] acquires the lock and returns it as a [Claim]. [Claim.Run] keeps
 // renewing the lock. Package election then starts the leader loop inside the active coordinator.
 //
@@ -13,7 +13,7 @@
 //
 // A proof must be a transaction, because a transaction needs a quorum. Other requests are not safe. A former etcd leader may
 // still renew etcd leases without a quorum. In some etcd versions, it may even answer linearizable reads.
-package serving
+package activelock
 
 import (
 	"context"
