@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/restarts"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -85,7 +85,7 @@ type run struct {
 
 	serviceCIDR netip.Prefix
 	generation  int64
-	restore     *restored.Recovery
+	restore     *restore.Recovery
 	leases      *lease.Leases
 	gossip      *membership.Membership
 

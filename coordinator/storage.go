@@ -18,7 +18,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
@@ -152,10 +152,10 @@ func (r *run) checkStoredState() error {
 // loadRestoreState checks whether the store was restored from a snapshot. If so, fenced pods may not be able to start until the
 // node leases from before the restore have expired.
 func (r *run) loadRestoreState() (err error) {
-	if r.generation, err = restored.Generation(r.cache.View()); err != nil {
+	if r.generation, err = restore.Generation(r.cache.View()); err != nil {
 		return err
 	}
-	if r.restore, err = restored.New(r.cache.View(), r.cfg.LeaseTTL, r.now); err != nil {
+	if r.restore, err = restore.New(r.cache.View(), r.cfg.LeaseTTL, r.now); err != nil {
 		return err
 	}
 	if notice := r.restoreNotice(); notice != "" {

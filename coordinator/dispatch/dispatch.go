@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/probes"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/coordinator/usage"
@@ -94,7 +94,7 @@ type Deps struct {
 	Registry *Registry
 	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
 	// date. Restored may be nil.
-	Restored *restored.Recovery
+	Restored *restore.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Registry.Wake when its result changes.
@@ -317,7 +317,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 			}
 		case store.Config:
 			// Some assignments are delayed after a snapshot restore. The sessions may now be able to send them.
-			if c.Key == restored.Key {
+			if c.Key == restore.Key {
 				for _, s := range d.sessions {
 					s.wake()
 				}

@@ -8,18 +8,18 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
 
 // afterRestore simulates a recent restore from a snapshot. A stored pod is then assigned only if its agent reports that it has the pod.
-func (w *world) afterRestore() *restored.Recovery {
+func (w *world) afterRestore() *restore.Recovery {
 	w.t.Helper()
 	w.restored(true)
 	start := time.Now()
-	window, err := restored.New(w.cache.View(), time.Second, func() time.Duration { return time.Since(start) + time.Second })
+	window, err := restore.New(w.cache.View(), time.Second, func() time.Duration { return time.Since(start) + time.Second })
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -32,11 +32,11 @@ func (w *world) afterRestore() *restored.Recovery {
 
 func (w *world) restored(pending bool) {
 	w.t.Helper()
-	text, err := json.Marshal(restored.State{Generation: 1000, Longest: time.Minute, Pending: pending})
+	text, err := json.Marshal(restore.State{Generation: 1000, Longest: time.Minute, Pending: pending})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.put(restored.Key, &spec.Blob{Data: text})
+	w.put(restore.Key, &spec.Blob{Data: text})
 }
 
 func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/workload"
 	"github.com/musterhq/muster/internal/spec"
@@ -99,7 +99,7 @@ func (t *termState) reconcileDeployment(
 	}
 	out := workload.Decide(in)
 	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool {
-		return restored.Unreported(p) && !onLostNode(v, p)
+		return restore.Unreported(p) && !onLostNode(v, p)
 	}) {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
 		// not create or delete pods.

@@ -27,7 +27,7 @@ import (
 	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -119,7 +119,7 @@ type Deps struct {
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
 	// Restored tracks the waiting period after a restore from a snapshot, during which fenced pods are not bound. It may be nil.
-	Restored *restored.Recovery
+	Restored *restore.Recovery
 	Suffix   func() string
 	Log      *slog.Logger
 	Metrics  Metrics

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"
@@ -25,7 +25,7 @@ import (
 
 // world is a test fixture that runs a leader on an in-memory store. The test controls the health of its nodes.
 type world struct {
-	window *restored.Recovery
+	window *restore.Recovery
 	t      *testing.T
 	store  *memory.Store
 	cache  *store.Cache
@@ -190,7 +190,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 		w.cache = store.NewCache(lagging{w.store, lag}, log)
 		n := 0
 		var err error
-		if w.window, err = restored.New(w.cache.View(), 5*time.Second, w.now); err != nil {
+		if w.window, err = restore.New(w.cache.View(), 5*time.Second, w.now); err != nil {
 			t.Fatal(err)
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second,

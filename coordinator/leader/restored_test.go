@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -16,12 +16,12 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 		w.pod("lost", spec.Fenced)
 		job := w.neverPod(spec.Fenced)
 		held, lost := w.getPod("held"), w.getPod("lost")
-		state := restored.State{Generation: w.cache.View().Revision() + 1, Longest: time.Minute, Pending: true}
+		state := restore.State{Generation: w.cache.View().Revision() + 1, Longest: time.Minute, Pending: true}
 		text, err := json.Marshal(state)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.put(restored.Key, &spec.Blob{Data: text})
+		w.put(restore.Key, &spec.Blob{Data: text})
 		time.Sleep(time.Millisecond) // wait for the cache
 		w.window.ReportLocalPods(w.cache.View(), held.Node(), []spec.LocalPod{{UID: "held", Epoch: held.Epoch, Live: true}})
 		w.pod("fast", spec.Fast)
@@ -54,7 +54,7 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 		if p := w.getPod("new"); p.Binding == nil {
 			t.Error("a new pod is not bound after the wait")
 		}
-		if s, _, _, err := restored.Load(w.cache.View()); err != nil || s.Pending || s.Generation != state.Generation {
+		if s, _, _, err := restore.Load(w.cache.View()); err != nil || s.Pending || s.Generation != state.Generation {
 			t.Errorf("the record is %+v, %v", s, err)
 		}
 		if l, _, _ := store.Get[*spec.NodeLease](w.cache.View(),

@@ -174,7 +174,7 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 }
 
 // afterRestore runs while the cluster recovers from a snapshot. It gives a new epoch to each restored pod that its agent has not
-// reported (see restored.Recovery.Rewrites). It ends the recovery when the remaining waiting time reaches 0.
+// reported (see restore.Recovery.Rewrites). It ends the recovery when the remaining waiting time reaches 0.
 //
 // The first result is when to call afterRestore again. If the second result is true, the caller must skip the rest of this
 // reconciliation.

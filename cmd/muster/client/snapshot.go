@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -99,7 +99,7 @@ or incomplete. The checksum is not a signature, so it does not detect deliberate
 }
 
 func snapshotRestoreCommand(o *options) *cobra.Command {
-	dir, opts := "", restored.Options{}
+	dir, opts := "", restore.Options{}
 	cmd := &cobra.Command{
 		Use: "restore FILE --data-dir DIR", Args: cobra.ExactArgs(1), Short: "Create a coordinator's data directory from a snapshot",
 		Long: `Create a data directory with an embedded store from a snapshot. Stop all old coordinators permanently before you start
@@ -119,7 +119,7 @@ Pods that are not in the snapshot are stopped.`,
 				return cli.Usagef("--secrets-key and --without-secrets cannot be used together")
 			}
 			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.env.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			s, state, err := restored.CreateDataDir(cmd.Context(), args[0], dir, opts)
+			s, state, err := restore.CreateDataDir(cmd.Context(), args[0], dir, opts)
 			if err != nil {
 				return err
 			}

@@ -1,4 +1,4 @@
-// Package restored restores a coordinator from a snapshot without ever running a fenced pod twice. CreateDataDir creates the data
+// Package restore restores a coordinator from a snapshot without ever running a fenced pod twice. CreateDataDir creates the data
 // directory, and Recovery restricts the coordinator that starts on it.
 //
 // After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
@@ -8,7 +8,7 @@
 // coordinator has expired. See docs/decisions/0029.
 //
 // An epoch numbers one binding of one pod. The [Generation] belongs to the whole cluster, and increases with each restore.
-package restored
+package restore
 
 import (
 	"encoding/json"
