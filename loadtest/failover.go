@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/internal/version"
 )
 
@@ -22,7 +22,7 @@ const (
 	MaxFailoverRounds = 100
 )
 
-// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see hosts.CheckSupport.
+// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see simhost.CheckSupport.
 var LossKinds = []string{LossKill, LossHang, LossCut}
 
 // FailoverConfig configures a FailoverTest.
@@ -58,7 +58,7 @@ func (c *FailoverConfig) check() error {
 			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
 		}
 	}
-	impossible := hosts.CheckSupport()
+	impossible := simhost.CheckSupport()
 	switch {
 	case impossible != nil && slices.Contains(c.Kinds, LossCut):
 		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", LossCut, impossible)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 )
 
 func TestDetectsOverlappingInstances(t *testing.T) {
@@ -118,9 +118,9 @@ func TestMarkerFileSpeedsUpWriter(t *testing.T) {
 
 func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 	cfg := FailoverConfig{Agents: 3, Rounds: 1}
-	all, err := cfg, hosts.CheckSupport()
+	all, err := cfg, simhost.CheckSupport()
 	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
-		t.Errorf("%v, kinds %v, hosts.CheckSupport: %v", problem, all.Kinds, err)
+		t.Errorf("%v, kinds %v, simhost.CheckSupport: %v", problem, all.Kinds, err)
 	}
 	cfg.Kinds = []string{LossCut}
 	if problem := cfg.check(); !errors.Is(problem, err) {

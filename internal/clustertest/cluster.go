@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/hosts/hoststest"
+	"github.com/musterhq/muster/internal/simhost/simhosttest"
 )
 
 // Cluster is a running coordinator and its agents. It uses the same directory layout as "muster dev".
@@ -39,7 +39,7 @@ type Cluster struct {
 	// env lists additional environment variables for the servers.
 	env []string
 	// net has one simulated host per server. It is nil if the servers use loopback.
-	net *hoststest.Net
+	net *simhosttest.Net
 	// colocated is the name of an agent that runs on the coordinator's host.
 	colocated string
 	// coordinatorFlags are appended to the coordinator's default flags.
@@ -93,7 +93,7 @@ func OnHosts(t testing.TB, n int) Option {
 	for i := range n {
 		names = append(names, nodeName(i))
 	}
-	net := hoststest.New(t, names...)
+	net := simhosttest.New(t, names...)
 	return func(c *Cluster) { c.net = net }
 }
 

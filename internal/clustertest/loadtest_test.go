@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/loadtest"
 )
 
@@ -35,7 +35,7 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	for _, kind := range []string{loadtest.LossKill, loadtest.LossCut} {
 		t.Run(kind, func(t *testing.T) {
-			if err := hosts.CheckSupport(); err != nil && kind == loadtest.LossCut {
+			if err := simhost.CheckSupport(); err != nil && kind == loadtest.LossCut {
 				t.Skip(err)
 			}
 			test(t, kind)

@@ -34,7 +34,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -58,7 +58,7 @@ type Config struct {
 	CoordinatorFlags []string
 	// FreePorts makes the coordinator listen on arbitrary free ports, even if its default ports are available.
 	FreePorts bool
-	// Host is the command that starts a simulated host (see hosts.New). If it is set, [Machines] runs each server on a separate
+	// Host is the command that starts a simulated host (see simhost.New). If it is set, [Machines] runs each server on a separate
 	// simulated host. Otherwise, all servers use loopback.
 	Host []string
 	// ContextFile is the path of a client config. If it is set, the cluster is added to that file as the current context.
@@ -83,7 +83,7 @@ type Cluster struct {
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
 	// hosts has one simulated host per server. It is nil if the servers use loopback.
-	hosts *hosts.Net
+	hosts *simhost.Net
 }
 
 // child is the process of a coordinator or agent.

@@ -16,7 +16,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 )
 
 // Machines is the cluster of the failover load test. The test can kill, pause, disconnect and restore its nodes. The servers run
@@ -65,7 +65,7 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 			names = append(names, nodeName(i))
 		}
 		var err error
-		if m.cluster.hosts, err = hosts.New(m.cluster.cfg.Host, names...); err != nil {
+		if m.cluster.hosts, err = simhost.New(m.cluster.cfg.Host, names...); err != nil {
 			return nil, err
 		}
 	}

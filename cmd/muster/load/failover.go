@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/loadtest"
 )
 
@@ -104,7 +104,7 @@ func hostCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "host NAME", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			if status := hosts.Init(args[0]); status != 0 {
+			if status := simhost.Init(args[0]); status != 0 {
 				return cli.ExitCode(status)
 			}
 			return nil

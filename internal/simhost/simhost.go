@@ -1,13 +1,13 @@
-// Package hosts simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
-// a bridge. Callers can run any program in a host (enter.go), power it off (hosts.go), and cut its link or drop its packets
+// Package simhost simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
+// a bridge. Callers can run any program in a host (enter.go), power it off (simhost.go), and cut its link or drop its packets
 // (network.go). Hosts share the real machine's clock and file system, except for /run, /proc and parts of /sys. Go tests should
-// use package hoststest.
+// use package simhosttest.
 //
 // Hosts disappear even if the creating process is killed. Each host's init process then exits, and the kernel removes its
 // processes, mounts and links. Only cgroups remain, until the next call of Sweep.
 //
 // The package requires root.
-package hosts
+package simhost
 
 import (
 	"errors"

@@ -1,4 +1,4 @@
-package hosts_test
+package simhost_test
 
 import (
 	"bufio"
@@ -20,19 +20,19 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/hosts"
-	"github.com/musterhq/muster/internal/hosts/hoststest"
+	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/internal/simhost/simhosttest"
 )
 
-// network extends hoststest.Net with helpers for these tests.
+// network extends simhosttest.Net with helpers for these tests.
 type network struct {
-	*hoststest.Net
+	*simhosttest.Net
 	t testing.TB
 }
 
 func newNetwork(t testing.TB, names ...string) *network {
 	t.Helper()
-	return &network{hoststest.New(t, names...), t}
+	return &network{simhosttest.New(t, names...), t}
 }
 
 func (n *network) check(err error, format string, args ...any) {
@@ -442,7 +442,7 @@ func TestSignalAffectsOnlyMatchingProcesses(t *testing.T) {
 
 func TestCgroupsArePrivateAndRemovedByKill(t *testing.T) {
 	short(t)
-	found, err := hosts.Hierarchies()
+	found, err := simhost.Hierarchies()
 	if err != nil || len(found) == 0 {
 		t.Skipf("no cgroups here: %v", err)
 	}
@@ -461,7 +461,7 @@ func TestCgroupsArePrivateAndRemovedByKill(t *testing.T) {
 	}
 	left := func() (all []string) {
 		for _, h := range found {
-			dirs, err := filepath.Glob(fmt.Sprintf("%s/%s%d-*-a", h.Own, hosts.CgroupPrefix, os.Getpid()))
+			dirs, err := filepath.Glob(fmt.Sprintf("%s/%s%d-*-a", h.Own, simhost.CgroupPrefix, os.Getpid()))
 			n.check(err, "look for cgroups")
 			all = append(all, dirs...)
 		}
@@ -569,15 +569,15 @@ func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 		return len(left) == 0
 	})
 	t.Logf("%d processes had ended after %v", all, time.Since(start).Round(time.Millisecond))
-	if err := hosts.Sweep(); err != nil {
+	if err := simhost.Sweep(); err != nil {
 		t.Error(err)
 	}
-	found, err := hosts.Hierarchies()
+	found, err := simhost.Hierarchies()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, h := range found {
-		if dirs, err := filepath.Glob(fmt.Sprintf("%s/%s%d-*", h.Own, hosts.CgroupPrefix, victim.Process.Pid)); err != nil || len(dirs) > 0 {
+		if dirs, err := filepath.Glob(fmt.Sprintf("%s/%s%d-*", h.Own, simhost.CgroupPrefix, victim.Process.Pid)); err != nil || len(dirs) > 0 {
 			t.Errorf("cgroups %v are left, %v", dirs, err)
 		}
 	}

@@ -1,5 +1,5 @@
-// Package hoststest wraps package hosts for Go tests. Errors fail the test, and the hosts are removed when the test ends.
-package hoststest
+// Package simhosttest wraps package simhost for Go tests. Errors fail the test, and the hosts are removed when the test ends.
+package simhosttest
 
 import (
 	"os"
@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/simhost"
 )
 
 // initArg is the argument that runs a test binary as a host's init process.
@@ -17,13 +17,13 @@ const initArg = "muster-test-host"
 // recursively. Checking for this in init means that test packages need no TestMain.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
-		os.Exit(hosts.Init(os.Args[2]))
+		os.Exit(simhost.Init(os.Args[2]))
 	}
 }
 
-// Net wraps hosts.Net with methods that call t.Fatal on error. Call them only from the test's goroutine.
+// Net wraps simhost.Net with methods that call t.Fatal on error. Call them only from the test's goroutine.
 type Net struct {
-	*hosts.Net
+	*simhost.Net
 	t testing.TB
 }
 
@@ -31,7 +31,7 @@ type Net struct {
 // running as root in CI, it fails the test instead.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
-	if err := hosts.CheckSupport(); err != nil {
+	if err := simhost.CheckSupport(); err != nil {
 		if os.Geteuid() == 0 && os.Getenv("CI") != "" {
 			t.Fatal(err)
 		}
@@ -41,7 +41,7 @@ func New(t testing.TB, names ...string) *Net {
 	if err != nil {
 		t.Fatal(err)
 	}
-	net, err := hosts.New([]string{program, initArg}, names...)
+	net, err := simhost.New([]string{program, initArg}, names...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package hosts
+package simhost
 
 // CgroupPrefix exports cgroupPrefix for tests.
 const CgroupPrefix = cgroupPrefix
