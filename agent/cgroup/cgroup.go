@@ -345,7 +345,7 @@ func write(dir, file, value string) error {
 	return nil
 }
 
-// maxFile is the most bytes that are read from a cgroup file. The largest file, memory.stat, has about 3 KiB.
+// maxFile limits the size of a cgroup file, in bytes. Reading a larger file fails. The largest, memory.stat, has about 3 KiB.
 const maxFile = 64 << 10
 
 func readFile(path string, into []byte) ([]byte, error) {

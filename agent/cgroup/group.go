@@ -18,8 +18,7 @@ import (
 
 // Group is one cgroup across all hierarchies. It contains only paths, so the cgroup need not exist.
 type Group struct {
-	// Dirs maps each available cgroup controller to the group's directory. All cgroup v2 controllers map to the directory in the
-	// Unified field.
+	// Dirs maps each available cgroup controller to the group's directory. All cgroup v2 controllers map to Group.Unified.
 	Dirs map[string]string
 	// Unified is the group's directory in the v2 hierarchy, or empty if there is none.
 	Unified string
@@ -196,8 +195,7 @@ func (g Group) Unlimit(children ...string) error {
 	}
 	for _, name := range append([]string{"."}, children...) {
 		if limit, _ := readFile(filepath.Join(dir, name, file), make([]byte, 64)); strings.HasPrefix(string(limit), none) {
-			// The group is already unlimited. Skip the write, because each write makes the kernel check every cgroup on the
-			// machine.
+			// The group is already unlimited. Skip the write, which makes the kernel check every cgroup on the machine.
 			continue
 		}
 		if failed := write(filepath.Join(dir, name), file, none); !isGone(failed) {

@@ -66,9 +66,8 @@ type Client struct {
 	page *supervisor.MappedPage
 }
 
-// Ensure connects to the guard for cfg.DataDir and registers this process as the agent. It also maps the shared memory with the
-// lease deadlines. It starts a guard if none is running, and replaces a guard that does not respond. The caller must close the
-// client.
+// Ensure connects to the guard for cfg.DataDir and registers this process as the agent. It also maps the shared lease deadlines.
+// It starts a guard if none is running, and replaces one that does not respond. The caller must close the client.
 func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 	if !filepath.IsAbs(cfg.DataDir) || len(cfg.Argv) == 0 || !filepath.IsAbs(cfg.Argv[0]) {
 		return nil, fmt.Errorf("guard: data directory %q and argv %q: want absolute paths", cfg.DataDir, cfg.Argv)

@@ -94,8 +94,7 @@ func (t *Tracker) Open(now time.Time) bool {
 }
 
 // Enabled reports whether the probe is active. The container must be running, and the probe must not be paused after a verdict
-// (rule 5.2.5). A startup probe is active only while Container.Started is false. The other probes are active only while
-// Container.Started is true (5.2.9).
+// (rule 5.2.5). A startup probe is active only until Container.Started is true, and the other probes only afterwards (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false

@@ -38,7 +38,7 @@ type download struct {
 	key downloadKey
 	// session is the registry connection of the pull that started the download.
 	session *registry.Session
-	// keys is the access list of the downloaded layer. It determines which pulls may reuse the layer.
+	// keys contains the access keys of the pull that started the download. They determine which pulls may share it.
 	keys     access
 	cancel   context.CancelFunc
 	received atomic.Int64

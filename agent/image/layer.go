@@ -94,8 +94,8 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 // unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that later pulls with these keys
 // can reuse the layer.
 //
-// The layer may already be stored for a private image that the caller may not use. unpackTop then unpacks blob only to verify
-// that the caller has the content, and discards the new copy.
+// The layer may already be stored for a private image to which the keys give no access. unpackTop then unpacks blob only to
+// verify that the caller has the content, and discards the new copy.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

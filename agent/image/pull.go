@@ -43,7 +43,7 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys is the access list for the downloaded layers. A later pull may reuse these layers if it has one of the keys.
+	// keys are added to the access lists of the downloaded layers. A later pull may reuse these layers if it has one of the keys.
 	keys access
 
 	meta *metadata

@@ -20,8 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// MaxSlots is the maximum number of fenced pods on a node. Each needs a slot in the shared memory with the lease deadlines. Slots
-// are numbered from 1, because slot 0 is the header.
+// MaxSlots is the maximum number of fenced pods on a node. Each needs a slot in the [Page], where slot 0 is the header.
 const MaxSlots = 1023
 
 // ackWait limits how long Lease.Slot waits for a new pod's first lease deadline. The pod gets that deadline when the coordinator
@@ -45,7 +44,7 @@ type Page interface {
 	SetDeadline(slot int, at time.Duration)
 	// Deadline returns the lease deadline of the pod in the given slot. It returns 0 if the slot is not reserved for the given epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed returns the latest time at which a pod's kill timer can fire. It returns 0 if the supervisor has not set that timer.
+	// Armed returns the latest time at which the slot's kill timer can fire. It returns 0 if the supervisor has not set that timer.
 	Armed(slot int) time.Duration
 	// Latest returns the latest time that the methods Deadline and Armed report for any pod.
 	Latest() time.Duration
@@ -321,8 +320,7 @@ func (l *Lease) Release(uid string, epoch int64) {
 	l.forgetLocked()
 }
 
-// forgetLocked drops the bindings that are no longer assigned to this node. It keeps those that still have a slot in the shared
-// memory with the lease deadlines.
+// forgetLocked drops the bindings that are no longer assigned to this node. It keeps those that still have a slot in the [Page].
 func (l *Lease) forgetLocked() {
 	for _, b := range l.holder.Unassigned() {
 		if l.slots[b] == nil {

@@ -91,7 +91,7 @@ type container struct {
 	// ending is set for a sidecar whose pod has finished.
 	ending bool
 	// restored is the container's status from before the agent restarted. It is ignored once the container has a new instance
-	// (probe rule 11.3).
+	// (rule 11.3).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -795,7 +795,7 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
-			// An exited container that will not restart has no probes (probe rule 5.1.4). A terminating pod keeps only its
+			// An exited container that will not restart has no probes (rule 5.1.4). A terminating pod keeps only its
 			// readiness probes (rule 10.1).
 			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.willStart(w, sc)) {
 				continue
@@ -830,13 +830,12 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready reports whether the container is ready (probe rule 7.2). After an agent restart, the container keeps its saved readiness
-// until the probe reaches a verdict, so clients see no change. The kubelet uses the readiness of the whole pod instead (rule
-// 11.3).
+// ready reports whether the container is ready (rule 7.2). After an agent restart, the container keeps its saved readiness until
+// the probe reaches a verdict (11.3). This differs from the kubelet, which uses the readiness of the whole pod.
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
-		return c.succeeded() // an init container is ready once it has succeeded (probe rule 7.3)
+		return c.succeeded() // an init container is ready once it has succeeded (rule 7.3)
 	case !c.running() || !c.started(sc):
 		return false
 	case sc.Readiness == nil:

@@ -38,8 +38,7 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records the start of a container restart, and computes the next delay. Its arguments are the current time, the time at
-// which the container exited, and the restart's number.
+// begin records the start of a container restart, and computes the next delay. It takes the same arguments as wait.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start

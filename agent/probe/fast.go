@@ -200,7 +200,7 @@ type conn struct {
 
 	// slot is the attempt's index in poller.slots. After poller.add, only the poller goroutine uses it.
 	slot int32
-	// next is the attempt's next step. After the call to poller.add, only the poller goroutine uses this field.
+	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
 }
 
@@ -223,7 +223,7 @@ func (c *conn) release() {
 	conns.Put(c)
 }
 
-// stage is the state of a probe attempt that uses raw system calls instead of package net.
+// stage is the state of a fast-path attempt after a step.
 type stage uint8
 
 const (

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxRequests limits the HTTP requests of one attempt, including redirects (probe rule 3.3.6).
+// maxRequests limits the HTTP requests of one attempt, including redirects (rule 3.3.6).
 const maxRequests = 10
 
 // maxHeader limits the size of the response headers, in bytes.
@@ -87,7 +87,7 @@ func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	return u
 }
 
-// setHeaders adds the configured headers and the defaults for User-Agent and Accept (probe rule 3.3.2).
+// setHeaders adds the configured headers and the defaults for User-Agent and Accept (rule 3.3.2).
 func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	hostSet := false
 	for _, h := range given {

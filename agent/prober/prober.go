@@ -168,7 +168,7 @@ type Prober struct {
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
 	wheel   wheel
-	// free is a pool of structs to reuse for later probe executions. It holds at most MaxInFlight of them.
+	// free holds up to MaxInFlight finished runs for reuse.
 	free     []*run
 	overload overload
 }

@@ -53,7 +53,7 @@ func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	return w.times[0] == end && len(w.slots[end]) == 1
 }
 
-// take removes the probes that are due by now, and appends them to out.
+// take removes the time slots that have ended by now, and appends their probes to out.
 func (w *wheel) take(now moment, out []*entry) []*entry {
 	for len(w.times) > 0 && w.times[0] <= now {
 		end := heap.Pop(&w.times).(moment)

@@ -38,8 +38,7 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the status of a container. If this node has several instances of the pod, it uses the one with the
-// highest epoch.
+// containerStatus returns the status of a container in the pod's newest epoch on this node.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

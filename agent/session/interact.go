@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxInbox is how many bytes of input the agent buffers for one exec, port-forward or image import.
+// maxInbox is how many bytes of input the agent buffers for one exec, port-forward or image import. The coordinator must not send
+// more than this without an acknowledgement.
 const maxInbox = 64 << 10
 
 // interact serves an exec, image or port-forward request on a separate bidirectional stream, with flow control in both directions.

@@ -87,7 +87,7 @@ func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, er
 	return pid, pipe[1], nil
 }
 
-// close closes h's file descriptors. Call it after the pod's PID 1 has been reaped or has failed to start.
+// close closes h's file descriptors. Call it after the holder has been reaped or has failed to start.
 func (h *holder) close() {
 	for _, fd := range []int{h.lifeline, h.podNS, h.supervisorNS} {
 		if fd >= 0 {

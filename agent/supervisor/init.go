@@ -116,8 +116,8 @@ func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 // isDynamic reports whether /proc/self/maps shows a dynamic loader, as in a build with cgo.
 func isDynamic(maps string) bool { return strings.Contains(maps, "/ld-") }
 
-// anonymousRanges returns the writable, unnamed memory ranges in the text of /proc/self/maps. The main stack, which holds the
-// command line, has a name and is not returned.
+// anonymousRanges returns the writable, unnamed memory ranges in the text of /proc/self/maps. This excludes the main stack, which
+// holds the command line.
 func anonymousRanges(maps string) (all [][2]uintptr) {
 	for line := range strings.Lines(maps) {
 		if f := strings.Fields(line); len(f) == 5 && f[1] == "rw-p" {

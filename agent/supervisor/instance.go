@@ -392,7 +392,7 @@ func (in *instance) killLocked() {
 	}
 }
 
-// prune removes the directories of the container's earlier instances. It keeps the most recent of these directories.
+// prune removes the directories of the container's earlier instances, except for in.previous.
 func (in *instance) prune() error {
 	if in.previous == nil {
 		return nil

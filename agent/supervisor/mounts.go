@@ -406,8 +406,8 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 
 // hostDevices is the subdirectory of a container's /dev in which the host's /dev is mounted.
 //
-// Each container start builds a new /dev, in order to add /dev/termination-log. Most devices in it are symlinks into hostDevices,
-// which is much faster than mounting each device.
+// Each container that runs a host program gets a new /dev, in order to add /dev/termination-log. Most devices in it are symlinks
+// into hostDevices, which is much faster than mounting each device.
 const hostDevices = ".host"
 
 // shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a

@@ -42,8 +42,8 @@ const (
 	wordArmed    = 2
 )
 
-// MapPage maps the shared memory with the lease deadlines, given its descriptor. On success it takes ownership of fd. If the
-// memory is new, MapPage marks it with the current boot ID. It rejects memory that is marked with another boot ID.
+// MapPage maps the fence page, given its descriptor. On success it takes ownership of fd. If the page is new, MapPage marks it with
+// the current boot ID. It rejects a page that is marked with another boot ID.
 func MapPage(fd int) (*MappedPage, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -95,8 +95,8 @@ func (p *MappedPage) Close() {
 
 func (p *MappedPage) word(slot, w int) *uint64 { return &p.words[slot*slotWords+w] }
 
-// Assign reserves a slot of the shared memory for the pod with the given epoch, and clears the slot's lease deadline. Only the
-// agent may call Assign. If another pod used the slot before, all its processes must have exited.
+// Assign reserves a slot for the pod with the given epoch, and clears the slot's lease deadline. Only the agent may call Assign. If
+// another pod used the slot before, all its processes must have exited.
 func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), 0)
 	atomic.StoreUint64(p.word(slot, wordDeadline), 0)
@@ -104,14 +104,14 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline writes a pod's lease deadline to the given slot of the shared memory. The deadline is on the [Boottime] clock. Only
-// the agent may call SetDeadline.
+// SetDeadline writes a pod's lease deadline to the given slot. The deadline is on the [Boottime] clock. Only the agent may call
+// SetDeadline.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline returns the lease deadline in the given slot of the shared memory, on the [Boottime] clock. It returns 0 if the slot
-// is not reserved for the given epoch. The pod must then not run.
+// Deadline returns the lease deadline in the given slot, on the [Boottime] clock. It returns 0 if the slot is not reserved for the
+// given epoch. The pod must then not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
 	if int64(atomic.LoadUint64(p.word(slot, wordEpoch))) != epoch {

@@ -85,8 +85,8 @@ func waitForExit(pid int) bool {
 	}
 }
 
-// tryNamespaces tests whether a container could run in this process's namespaces. It returns the exit status 0 if this process is PID 1
-// and can mount /proc.
+// tryNamespaces tests whether a container could run in this process's namespaces. It returns the exit status 0 if this process is
+// PID 1 and can mount /proc.
 func tryNamespaces() int {
 	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1

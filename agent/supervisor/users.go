@@ -43,8 +43,8 @@ func (c *StartConfig) nodeID(id int) int {
 	return id
 }
 
-// userNamespaces returns descriptors of the pod's user namespaces: one for its processes and, if needed, one for hostPath mounts.
-// Each namespace is created on first use. The method must run on the main thread.
+// userNamespaces returns descriptors of the pod's user namespaces: one for its processes (podUsersFD) and, if needed, one for
+// hostPath mounts (hostPathUsersFD). Each namespace is created on first use. The method must run on the main thread.
 func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	if !c.mapped() {
 		return nil, nil

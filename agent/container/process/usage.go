@@ -69,7 +69,7 @@ func (l *procSnapshot) tree(root int) []supervisor.Stat {
 }
 
 // usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes processes that have
-// exited, unless their parent ignores SIGCHLD.
+// exited, because the kernel adds their time to the parent's WaitedCPU, unless the parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {

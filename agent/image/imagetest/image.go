@@ -29,8 +29,8 @@ type Config = v1.Config
 
 // File is a file, directory or link in an image layer.
 type File struct {
-	// Name is the file's path. Its form selects the file type: "dir/" is a directory, "name -> target" a symbolic link, and "name =>
-	// target" a hard link. Any other name is a regular file.
+	// Name is the file's path in the layer. Its form selects the file type: "dir/" is a directory, "name -> target" a symbolic
+	// link, and "name => target" a hard link. Any other name is a regular file.
 	Name    string
 	Content string
 	// Mode defaults to 0644 for a regular file, and to 0755 otherwise.

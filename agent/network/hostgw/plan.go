@@ -58,7 +58,7 @@ type names struct {
 	podLinkPrefix string
 	// table is the name of the nftables table.
 	table string
-	// metric is the priority of the IP routes that the agent adds.
+	// metric is the route metric by which the agent recognizes its own routes.
 	metric int
 	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise change it when bridge ports are
 	// added or removed.
@@ -157,7 +157,7 @@ type rules struct {
 	bridge string
 	// podCIDR is this node's pod CIDR.
 	podCIDR netip.Prefix
-	// clusterCIDR is the cluster CIDR.
+	// clusterCIDR is the range from which the nodes get their pod CIDRs.
 	clusterCIDR netip.Prefix
 	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
 	inside []span

@@ -182,7 +182,8 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// fails if there is no default route.
 	//
 	// Connections to Services skip this NAT chain. This rule therefore never refuses them, even if the endpoint's node is not known yet.
-	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving, nft.InNet(nft.Destination, want.clusterCIDR, expr.CmpOpEq), toUnicast)
+	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving,
+		nft.InNet(nft.Destination, want.clusterCIDR, expr.CmpOpEq), toUnicast)
 	add(chains[0], toNoNode, reset)
 	add(chains[0], toNoNode, reject)
 	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.

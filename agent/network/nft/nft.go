@@ -79,7 +79,7 @@ var (
 	}
 )
 
-// Mask returns an expression that applies two bit masks to Register: the first with AND, then the second with XOR.
+// Mask returns an expression that computes Register = (Register & and) ^ xor.
 func Mask(and, xor []byte) expr.Any {
 	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
 }

@@ -130,7 +130,8 @@ func (k *kernel) subtract(d delta, sets ...string) error {
 	return nil
 }
 
-// chainOfVerdict returns the name of the chain that an encoded nftables jump leads to. The name starts at byte 12.
+// chainOfVerdict returns the name of the chain that an encoded nftables jump leads to. The name follows the verdict code and an
+// attribute header, which take 12 bytes.
 func chainOfVerdict(data []byte) string {
 	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
 }

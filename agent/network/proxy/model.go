@@ -14,7 +14,7 @@ import (
 
 // A node port is open on every address of the node. For node ports, frontend.addr is therefore one of these placeholders.
 var (
-	// anyClient is a placeholder address. It matches all connections to a node port, from any client.
+	// anyClient is a placeholder address. It matches the node port connections that externalClient does not match.
 	anyClient = netip.IPv4Unspecified()
 	// externalClient is a placeholder address for node port connections that come from outside the cluster. It is used only if
 	// they must go to endpoints on this node, as with externalTrafficPolicy: Local.
