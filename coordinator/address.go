@@ -71,8 +71,8 @@ var errAddressChanged = errors.New("the address of this machine has changed")
 // addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
 const addressCheckInterval = 2 * time.Second
 
-// watchAddress waits until the machine's address differs from the advertised address, and then returns errAddressChanged. It
-// returns nil when ctx is canceled.
+// watchAddress returns errAddressChanged when the machine has a new address in place of the advertised one. It returns nil when ctx
+// is canceled.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {

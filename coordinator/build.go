@@ -33,7 +33,7 @@ import (
 func (r *run) buildLeases() (err error) {
 	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
 	// With an external etcd, another coordinator may take over. Each lease renewal must therefore check that this coordinator is
-	// still active.
+	// still active. An embedded etcd is protected by the lock on the data directory.
 	if r.claim != nil {
 		cfg.Certain = r.claim.Valid
 	}

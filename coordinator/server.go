@@ -36,7 +36,7 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, regist
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // each server has its own rate limit for logging denied calls
+		unary, streams := trust.Access(log) // one log rate limit per server, so a flooded server cannot suppress the other's log
 		server := grpc.NewServer(append(options,
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),

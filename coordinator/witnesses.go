@@ -92,9 +92,8 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers filters the possible witnesses for a node, in place. It removes those on the coordinator's machine, because
-// they share the coordinator's network faults. It removes none if the node itself is on that machine. The guard argument is the
-// address of the node's guard.
+// independentMembers filters the possible witnesses for the node at guardAddress, in place. It removes those on the coordinator's
+// machine, because they share the coordinator's network faults. It removes none if the node itself is on that machine.
 func independentMembers(members []membership.Member, guardAddress string, local func(address string) bool) []membership.Member {
 	if local(guardAddress) {
 		return members

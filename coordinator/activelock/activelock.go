@@ -191,8 +191,8 @@ func ignoreConflict(err error) error {
 	return err
 }
 
-// prove checks that the two keys that identify the active coordinator have the given revisions. A majority of the etcd members
-// must confirm this. prove does not change the store.
+// prove checks that recordKey and aliveKey have the given revisions. A majority of the etcd members must confirm this. prove does
+// not change the store.
 func prove(ctx context.Context, s store.Store, recordRevision, aliveRevision int64) error {
 	_, err := s.Commit(ctx, store.Txn{
 		If:   []store.Cond{{Key: recordKey, Revision: recordRevision}, {Key: aliveKey, Revision: aliveRevision}},
@@ -228,8 +228,8 @@ func (c *Claim) Valid() bool { return c.left() > 0 }
 // Revision returns the revision at which this coordinator became active. All writes of earlier coordinators have lower revisions.
 func (c *Claim) Revision() int64 { return c.revision }
 
-// Run renews this coordinator's right to be the active one, until ctx is canceled. It returns ErrLost if no renewal succeeds in
-// time, or if the store reports that the right is lost.
+// Run renews the claim until ctx is canceled. It returns ErrLost if no renewal succeeds in time, or if the store reports that the
+// claim is gone.
 func (c *Claim) Run(ctx context.Context) error {
 	// This error is reported if c expires before any renewal has failed, for example after a system suspend.
 	failure := errors.New("no proof in time")

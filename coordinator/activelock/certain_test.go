@@ -43,8 +43,7 @@ func (d *slowStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return d.Store.Commit(ctx, t)
 }
 
-// The coordinator asks the store to confirm that it is the only active coordinator. Each confirmation is valid for a limited
-// time. This time must start when the request is sent. Otherwise a slow response would extend it.
+// A claim's validity must be measured from when the request was sent. Otherwise a slow response would extend the claim.
 func TestProofIsValidFromSendTime(t *testing.T) {
 	certain := func(delay, serves time.Duration) (after time.Duration) {
 		bubble(t, func(ctx context.Context, s store.Store, began time.Time) {

@@ -141,7 +141,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 }
 
 // assigned returns the pods that the session's node should run, according to v. It considers only the pods in the index d.byNode
-// and the pods already sent to the agent. The index may be older than v. To get a complete list, call waitIndexed first.
+// and the pods already sent to the agent. The index may be older than v, so the caller must call waitIndexed before a full sync.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {

@@ -45,9 +45,8 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find looks up the number by which the agent refers to a probe. It returns the handleRange that contains the number, and the
-// offset in that range. The range is nil if the number is unknown. The second argument is an optional range to try first, usually
-// the result of the previous call.
+// find returns the range that contains a handle, and the handle's offset in that range. The range is nil if the handle is unknown.
+// If near is not nil, it is tried first.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

@@ -109,8 +109,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// The number of concurrent TLS handshakes is limited, so an agent may have to wait. Recognize agents by the SNI name in the
-	// raw ClientHello, before TLS starts. Waiting inside crypto/tls would need more than twice as much memory.
+	// Read the SNI name from the raw ClientHello, so that an agent can be queued before TLS starts. Waiting inside crypto/tls would
+	// need more than twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {

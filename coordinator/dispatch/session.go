@@ -81,8 +81,8 @@ type session struct {
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
-	// unreportedOldBindings contains the node's replaced or deleted bindings, whose pods may still be running. An entry is removed when the agent
-	// reports the pod's status. Only the goroutine that receives the agent's messages uses this map.
+	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not reported in this session. Only the
+	// receiving goroutine uses it.
 	unreportedOldBindings map[bindingID]store.Key
 
 	mu            sync.Mutex
@@ -146,9 +146,9 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		node: hello.GetNode(), number: hello.GetSession(), instance: hello.GetInstance(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, changedRoutes: map[string]bool{},
+		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
 		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
-		sent: map[string]sentPod{},
+		sent: map[string]sentPod{}, changedRoutes: map[string]bool{},
 	}
 	d.admit(s)
 	defer d.dismiss(s)

@@ -135,7 +135,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	// Once the agent has reported all its pods, s.old contains only pods that it did not report. Those pods are not running.
+	// Once the agent has reported all its pods, any old binding that it did not report has no running pod.
 	if batch.GetComplete() {
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.unreportedOldBindings))); err != nil {
 			return err

@@ -59,7 +59,7 @@ const (
 	// flapCount is how many times a node must be lost within flapWindow to count as flapping. A flapping node is the last choice
 	// for new pods.
 	flapCount = 3
-	// flapWindow is the period in which a node must be lost flapCount times to count as flapping.
+	// flapWindow is the period over which a node's losses are counted.
 	flapWindow = 10 * time.Minute
 	// minFlapPenalty is how long a node counts as flapping after it is Ready again. Each further loss doubles this time.
 	minFlapPenalty = 2 * time.Minute
@@ -89,11 +89,9 @@ type Input struct {
 	// reachable counts the nodes that the coordinator can reach, except those on its own machine. A node counts if it renews its
 	// lease on time, or if its machine responds but the agent is down.
 	reachable int
-	// isolatedAt is the last monotonic time at which the coordinator was paused or cut off from most nodes. It is copied from the
-	// Tracker.
+	// isolatedAt is a copy of Tracker.isolatedAt.
 	isolatedAt time.Duration
-	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage. It is
-	// copied from the Tracker.
+	// lastReconnect is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
 }
 

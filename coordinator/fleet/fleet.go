@@ -120,7 +120,7 @@ type Node struct {
 	Lease  *spec.NodeLease
 	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// UserRevision is the store revision of the User field, or 0 if User is nil.
+	// UserRevision is the revision of the User record, or 0 if it is missing.
 	UserRevision int64
 	// InfoRevision is the revision of the Info record, or 0 if it is missing.
 	InfoRevision int64

@@ -20,7 +20,7 @@ type scanState struct {
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages[i] is the resource usage of node i, which is its sort key.
+	// usages contains the sort key of each node, by node index.
 	usages []usage
 	// logged is the length of scheduler.log when the nodes were last sorted. That log has one entry for each placed pod.
 	logged int

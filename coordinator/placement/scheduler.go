@@ -155,8 +155,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a pod does not fit on a node, if any. A rejection must also be valid for later pods with the same
-// requirements, because findInQueue skips the node for them. The only exception is a rejection due to Pod.ExcludeNode.
+// filter returns the reason why a pod does not fit on a node, if any. findInQueue never tries a rejected node again for the same
+// search, unless the reason was Pod.ExcludeNode. A rule that can accept the node later must use scheduler.scan.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why

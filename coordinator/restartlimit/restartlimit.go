@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long the Limiter waits for an agent to confirm that it will not restart a pod. After that time, the
-// Limiter tries to revoke another pod's permission to restart.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that a restart permit is revoked. After that time, the Limiter
+// tries to revoke another pod's permit.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -350,7 +350,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		// Spread the permissions to restart evenly across nodes: pods on nodes with fewer permissions come first.
+		// Spread the permits evenly: pods on nodes with fewer permits come first.
 		turn := make(map[*pod]int, len(free))
 		for _, p := range free {
 			turn[p] = onNode[p.Node]

@@ -41,7 +41,7 @@ type Events interface {
 type Config struct {
 	Cache  *store.Cache
 	Events Events
-	// Wake is called when the permission to restart a pod has changed. It receives the nodes of the affected pods.
+	// Wake is called with the nodes whose restart permits have changed.
 	Wake func(nodes []string)
 	// Changed is called when the result of DeferralReason changes for any Deployment. It may be nil.
 	Changed func()
@@ -221,8 +221,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// Each permission to restart a pod has a version number. A new limiter must use higher numbers than any earlier
-				// limiter, so it starts counting at the current time in nanoseconds.
+				// Permit versions must be higher than those of any earlier limiter, so start at the current time in nanoseconds.
 				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))

@@ -146,7 +146,7 @@ func (v *View) Lookup(k Key) *Record {
 	return nil
 }
 
-// Len returns the number of records of one type, such as pods.
+// Len returns the number of records in a family, such as Pods.
 func (v *View) Len(f Family) int {
 	if fam := v.families[f]; fam != nil {
 		return fam.size
@@ -154,7 +154,7 @@ func (v *View) Len(f Family) int {
 	return 0
 }
 
-// All yields the records with the key prefix f, in unspecified order.
+// All yields the records of a family in unspecified order.
 func (v *View) All(f Family) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		fam := v.families[f]
@@ -226,7 +226,7 @@ func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	return true
 }
 
-// ByNamespace yields the records of type f in one namespace, in unspecified order. It scans all records of that type.
+// ByNamespace yields the records of a family in one namespace, in unspecified order. It scans the whole family.
 func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range v.All(f) {
@@ -237,7 +237,7 @@ func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	}
 }
 
-// AllOf yields the values of type T whose keys belong to f, in unspecified order.
+// AllOf yields the values of type T in a family, in unspecified order.
 func AllOf[T any](v *View, f Family) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for r := range v.All(f) {
@@ -542,7 +542,7 @@ func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Change
 
 // Interest selects the changes for a subscription. The zero value selects all.
 type Interest struct {
-	// Families lists the key prefixes to match. An empty list matches all keys.
+	// Families selects records by family. Empty means all families.
 	Families []Family
 	// Namespace, if set, excludes the records of other namespaces. Records without a namespace always match.
 	Namespace string

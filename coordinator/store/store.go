@@ -169,7 +169,7 @@ type LeaseID int64
 type Store interface {
 	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not exist.
 	Get(ctx context.Context, k Key) (Record, error)
-	// List reads all records under the given key prefixes, at a single revision. With no prefix, it reads the whole store.
+	// List reads all records of the given families at one revision. If no family is given, it reads the whole store.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
 	// Commit applies the transaction and returns its revision. It returns ErrConflict if a condition is false. After ErrUnknown,
 	// the transaction may or may not have been applied.
