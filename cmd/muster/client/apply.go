@@ -144,8 +144,8 @@ func batchSize(objects []object) int {
 }
 
 // inOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It passes each result to
-// the second callback, in ascending order of i. If that callback returns false, no further calls start. inOrder returns after all
-// started calls have finished.
+// take, in ascending order of i. If take returns false, no further calls start. inOrder returns after all started calls have
+// finished.
 func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {
@@ -349,9 +349,9 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// checkServerFields checks fields in the manifest that only the server may set, such as metadata.uid. A value that differs from
-// the live object causes a warning. For the node name and the owner it causes an error, because the user probably wants to change
-// them.
+// checkServerFields checks fields in the manifest that only the server may set, such as metadata.uid. A value that differs from the
+// live object is ignored with a warning. A different node name or owner is an error, because the user would expect it to take
+// effect.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil
