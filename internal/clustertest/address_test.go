@@ -78,7 +78,8 @@ func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.lastFailure.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.lastFailure) > calm+time.Second // 1 s is the dial timeout
+	// The extra second is the dial timeout.
+	return v.lastFailure.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.lastFailure) > calm+time.Second
 }
 
 func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {

@@ -21,7 +21,7 @@ type Limit struct {
 	Total int
 	// PerConn is the fixed memory cost of one connection, in bytes.
 	PerConn int
-	// If Sent is true, every byte that a peer sends also counts toward the memory budget. Set it if the server buffers input
+	// CountReceived, if true, counts every byte that a peer sends toward the memory budget. Set it if the server buffers input
 	// before authentication.
 	CountReceived bool
 

@@ -89,12 +89,12 @@ func TestEvictsLongestIdleConnection(t *testing.T) {
 				c.connect(n, "2001:db8::"+n)
 			}
 		}, "1"},
-		"input counts with Sent": {&Limit{Total: 100, PerConn: 1, CountReceived: true}, func(c *fixture) {
+		"input counts with CountReceived": {&Limit{Total: 100, PerConn: 1, CountReceived: true}, func(c *fixture) {
 			c.connect("d", "10.0.0.2")
 			c.send("d", 60)
 			c.send("b", 40)
 		}, "d"},
-		"input is free without Sent": {&Limit{Total: 100, PerConn: 1}, func(c *fixture) { c.send("b", 200) }, ""},
+		"input is free without CountReceived": {&Limit{Total: 100, PerConn: 1}, func(c *fixture) { c.send("b", 200) }, ""},
 		"a single connection exceeds the budget": {&Limit{Total: 100, PerConn: 1, CountReceived: true}, func(c *fixture) {
 			for _, n := range []string{"a", "b", "c"} {
 				c.peers[n].Close()

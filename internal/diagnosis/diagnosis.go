@@ -104,7 +104,7 @@ type Step struct {
 	Text      string
 	// Attempt is set only if the step describes a probe attempt.
 	Attempt *spec.ProbeAttempt
-	// Terminated is set only if this step of the diagnosis describes a container's termination.
+	// Terminated is set only if the step describes a container's termination.
 	Terminated *spec.Terminated
 	// Phase is set only if the step describes a phase of a failover, such as "detect".
 	Phase string

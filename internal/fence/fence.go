@@ -37,7 +37,7 @@ const (
 	// node is quarantined: it cannot open a session for a while.
 	QuarantineWindow = 2 * time.Minute
 	// QuarantineGrace is how long an unstable node must wait to reconnect after its lease has expired. This gives the leader time
-	// to move the node's pods. QuarantineWindow defines when a node is unstable.
+	// to move the node's pods.
 	QuarantineGrace = 5 * time.Second
 	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last lease renewal. An agent
 	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run

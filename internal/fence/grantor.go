@@ -71,7 +71,7 @@ func (g *Grantor) margin() time.Duration {
 	return Margin(g.rec.TTL)
 }
 
-// expiry returns when the lease expires, on the monotonic clock. By then, each fenced pod under this lease has reached its kill deadline.
+// expiry returns when the lease expires, on the monotonic clock. The deadlines of all its fenced pods have passed by then.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":

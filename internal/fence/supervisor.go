@@ -34,7 +34,7 @@ const (
 // Step is the next action of a supervisor, with its argument.
 type Step struct {
 	Action Action
-	// At is the deadline at which the pod must be killed. It is set if Action is Publish or Arm.
+	// At is the pod's lease deadline. It is set if Action is Publish or Arm.
 	At time.Duration
 	// Until is the monotonic clock reading at which to call Next again. It is set for the action Wait.
 	Until time.Duration
@@ -82,8 +82,8 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next returns the next step. The caller reads the pod's lease deadline from the memory shared with the agent, and passes it as
-// "page". The value 0 means that the agent has reused the pod's slot in that memory for another binding.
+// Next returns the next step. sharedDeadline is the pod's lease deadline, as read from the memory shared with the agent. It is 0
+// if the agent has reused the pod's slot for another binding.
 func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -92,7 +92,7 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 		s.stage = ended
 		return Step{Action: Refuse}
 	case sharedDeadline == 0:
-		// Another binding now uses the pod's slot in shared memory. Kill the pod now, and do not write to the slot.
+		// The slot belongs to another binding. Kill the pod now, and do not write to the slot.
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:
@@ -117,8 +117,8 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart reports whether a container may start. The pod's lease and its kill timer must both have at least MinTimeToStart left.
-// The second argument is the lease deadline, as read from the memory shared with the agent.
+// MayStart reports whether a container may start. sharedDeadline and the kill timer's deadline must both be at least
+// MinTimeToStart in the future.
 func (s *Supervisor) MayStart(now, sharedDeadline time.Duration) bool {
 	if s.stage == ended || sharedDeadline-now < MinTimeToStart {
 		return false

@@ -150,8 +150,8 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether the first field path is a volume's unsupported source, and the second is that volume's
-// hostPath.path. Validation reports a missing hostPath for such a volume. The caller drops that misleading error.
+// isVolumeSource reports whether sourcePath names a volume's unsupported source, and hostPath names that volume's hostPath.path.
+// Validation reports a missing hostPath for such a volume. The caller drops that misleading error.
 func isVolumeSource(sourcePath, hostPath string) bool {
 	volume, ok := strings.CutSuffix(hostPath, ".hostPath.path")
 	rest, of := strings.CutPrefix(sourcePath, volume+".")

@@ -65,7 +65,7 @@ const (
 // Role distinguishes agents from coordinators.
 type Role string
 
-// These are the roles that a cluster member can have.
+// The roles of a gossip member.
 const (
 	Agent       Role = "agent"
 	Coordinator Role = "coordinator"

@@ -202,8 +202,8 @@ type ResourceRef struct {
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is the divisor of a Kubernetes resourceFieldRef, in thousandths. If it is zero, the divisor is 1. The result
-	// of the division is rounded up.
+	// DivisorMilli is the divisor for the request or limit, in thousandths of a core or byte. The value 0 means 1000. The quotient
+	// is rounded up.
 	DivisorMilli int64
 }
 

@@ -98,8 +98,7 @@ func defaultProbe(p *Probe) {
 }
 
 // applyOverrides sets the probe timings from AnnotationProbeOverride. Unlike the probe fields of a manifest, this annotation
-// accepts fractions of a second. An example value is "web.liveness: period=200ms timeout=100ms; web.readiness:
-// initialDelay=50ms".
+// accepts fractions of a second, as in "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
 func applyOverrides(path string, annotations map[string]string, s *PodSpec) []FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {

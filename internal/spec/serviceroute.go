@@ -34,7 +34,7 @@ type ServiceRoute struct {
 	Unreachable int32
 	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
 	Affinity time.Duration
-	// InternalLocal makes a node send traffic for the cluster IP only to its own endpoints.
+	// InternalLocal makes each node send cluster IP traffic only to the endpoints on that node.
 	InternalLocal bool
 	// ExternalLocal makes each node send NodePort traffic only to the endpoints on that node.
 	ExternalLocal bool

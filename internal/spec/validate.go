@@ -512,7 +512,7 @@ func (c *checker) port(at string, p *Port, names map[string]bool) {
 	}
 }
 
-// hostPorts checks a pod's host ports for conflicts. An init container may use the same host port as another container.
+// hostPorts checks a pod's host ports for conflicts. As in Kubernetes, each init container is checked separately.
 func (c *checker) hostPorts(at string, s *PodSpec) {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	s.eachContainer(at, func(path string, k *Container) {

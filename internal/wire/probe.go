@@ -43,8 +43,8 @@ type HandleAttempt struct {
 	Attempt spec.Attempt
 }
 
-// HandleState is a probe's state together with its handle, a number that identifies the probe within an agent's session. The ID,
-// Pod, Handler and Period fields of State are not sent, because the coordinator already knows them.
+// HandleState is a probe's state together with its handle (see HandleAttempt). The ID, Pod, Handler and Period fields of State are
+// not sent, because the coordinator already knows them.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState

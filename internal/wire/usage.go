@@ -38,9 +38,8 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of the container that Handle identifies. In an agent's session, probes have numeric IDs, but
-// containers do not. Handle is therefore the ID of the container's liveness probe. This ID exists even if the container has no
-// liveness probe.
+// HandleUsage is the resource usage of a container. Handle is the number of its liveness probe within the agent's session. That
+// number is assigned even if the container has no liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
