@@ -518,8 +518,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
-	// Old pod instances may still be running on the restored node. The test detects them by their writes to the journal files, so
-	// give them time to write.
+	// If old pod instances are still running on the restored node, give them time to write to their journals.
 	if !wake.Sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

@@ -422,7 +422,7 @@ func (r *ingestRun) cpu() *float64 {
 func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
 func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// ifKnown returns &figure, or nil if the first argument is negative. A negative measurement means "unknown".
+// ifKnown returns &value, or nil if raw is negative. A negative measurement means "unknown".
 func ifKnown[N int64 | time.Duration, T any](raw N, value T) *T {
 	if raw < 0 {
 		return nil

@@ -67,7 +67,7 @@ type Config struct {
 	Runs int
 	// Slow is the percentage of targets that delay their response by SlowBy. It requires KindHTTP and no Address.
 	Slow int
-	// Failing is the percentage of targets that respond with an error. It may be set only for KindHTTP, and only if Address is unset.
+	// Failing is the percentage of targets that respond with an error. It has the same requirements as Slow.
 	Failing int
 	SlowBy  time.Duration
 	// Body is the response size of the test's HTTP and HTTPS servers, from 0 to MaxBody bytes.

@@ -157,7 +157,7 @@ func (f *PeerFigures) perProbe() float64 { return float64(f.CPU) / 1000 / float6
 
 func (f *PeerFigures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy returns the prober's CPU usage, in percent of one core. The next method does the same for other programs on that core.
+// busy and others return the percentage of the prober's core that the prober and other programs used.
 func (f *PeerFigures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *PeerFigures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 

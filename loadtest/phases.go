@@ -197,13 +197,12 @@ func (f *fleet) churn(ctx context.Context) error {
 	return f.send(fleetMessage{Churned: out})
 }
 
-// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It stops when the second context is
-// canceled. API requests use the first context, so a pod that was just deleted still gets its replacement.
+// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It stops when the context "during" is
+// canceled. API requests use ctx, so a pod that was just deleted still gets its replacement.
 func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	// Do not cut connections in an external cluster. Its witnesses can't reach a simulated node, so the node would become
-	// Lost.
+	// Do not cut connections in an external cluster. Its witnesses can't reach a simulated node, which would become Lost.
 	if f.job.External != nil {
 		cuts = 0
 	}
@@ -244,8 +243,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 	return nil
 }
 
-// replace deletes one pod and creates another. Both pods are identified by their numbers. The map contains the UIDs of pods that
-// must not be deleted. For such a pod, replace does nothing and returns false.
+// replace deletes the pod with the index "old" and creates a pod with the index "fresh". If kept contains the old pod's UID,
+// replace does nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})

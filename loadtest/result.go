@@ -51,7 +51,7 @@ type Result struct {
 	Targets         int      `json:"targets"`
 	// Period is the configured probe period, or 0 if ClosedLoop is true.
 	Period float64 `json:"period_seconds"`
-	// EnginePeriod is the period that the prober really used. It equals Period, unless the test probed as fast as possible (ClosedLoop).
+	// EnginePeriod is the period that the prober really used. It equals Period unless ClosedLoop is true.
 	EnginePeriod float64 `json:"engine_period_seconds"`
 	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`

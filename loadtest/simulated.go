@@ -110,10 +110,12 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 }
 
 // newSimulatedAgent returns an agent for a node that has joined the cluster. Its arguments include:
-//   - run: the label value that marks the node as part of this test (see simulatedLabel).
+//   - testLabel: the label value that marks the node as part of this test (see simulatedLabel).
 //   - admitted: whether the agent accepts pods from the start, without a call to its admit method.
 //   - guard: the address of the node's guard. It may be empty.
-func newSimulatedAgent(node, testLabel string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
+func newSimulatedAgent(
+	node, testLabel string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials,
+) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
