@@ -118,6 +118,9 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 		if err != nil {
 			return err
 		}
+		if err := fetchOutputs(ctx, c, t, states); err != nil {
+			fmt.Fprintf(o.env.Stderr, "pod/%s: skipped the rule needs-credentials: %s\n", name, cli.Explain(err))
+		}
 		usages, err := listProbeUsages(ctx, c, &musterv1.ProbeFilter{Namespace: o.namespace, Pod: name})
 		if err != nil {
 			return err
@@ -168,4 +171,24 @@ func (o *options) warnOfProbes(x *object) {
 		}
 		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), oneLine(f.String()))
 	}
+}
+
+// fetchOutputs adds the missing output to the last attempt of each liveness probe. The coordinator receives an output only when
+// a verdict changes, but the agent's history has all outputs.
+func fetchOutputs(ctx context.Context, c *client, pod objectRef, states map[string]*musterv1.ProbeState) error {
+	for _, s := range states {
+		if s.GetKind() != musterv1.ProbeKind_PROBE_KIND_LIVENESS || s.GetLast() == nil || s.GetLast().GetOutput() != "" {
+			continue
+		}
+		r, err := c.probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{
+			Namespace: pod.namespace, Pod: pod.name, Container: s.GetContainer(), Kind: s.GetKind(), Limit: 1,
+		})
+		if err != nil {
+			return err
+		}
+		if len(r.GetResults()) > 0 {
+			s.Last = r.GetResults()[0]
+		}
+	}
+	return nil
 }

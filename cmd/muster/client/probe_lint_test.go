@@ -103,8 +103,9 @@ func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
 	f.probes = []*musterv1.ProbeState{{
 		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
-		Last: &musterv1.ProbeAttempt{Output: "HTTP probe failed with statuscode: 401"},
+		Last: &musterv1.ProbeAttempt{}, // only the agent's history has the output
 	}}
+	f.results = []*musterv1.ProbeAttempt{{Output: "HTTP probe failed with statuscode: 401"}}
 	f.probeUsages = []*musterv1.ProbeUsage{{
 		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,

@@ -6,6 +6,8 @@ metadata: {name: needs-credentials}
 spec:
   containers:
   - name: main
-    command: [sh, -c, "exec sleep infinity"]
+    image: registry.example.com/sample:1 # docs/tour.md shows how to import it
+    command: [sample, back]
+    env: [{name: PORT, value: "8095"}]
     livenessProbe:
-      httpGet: {path: /admin/status, port: 8080}
+      httpGet: {path: /, port: 8095}
