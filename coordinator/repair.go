@@ -45,7 +45,7 @@ func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	return &RepairError{
 		fmt.Errorf("%s is missing, and the store has Secrets that need it (%d)", key.Path(), len(secrets)),
 		fmt.Sprintf(`copy it from a backup, or from another coordinator's data directory; if it is lost, create a new one with `+
-			`"openssl rand -hex 32 >%s" and apply the Secrets again`, key.Path()),
+			`"umask 077; openssl rand -hex 32 >%s" as the coordinator's user, and apply the Secrets again`, key.Path()),
 	}
 }
 

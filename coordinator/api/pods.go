@@ -274,7 +274,7 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 	container := req.GetContainer()
 	if container == "" {
 		if len(p.Spec.Containers) != 1 {
-			return invalid("container", fmt.Sprintf("required: the pod has %d containers", len(p.Spec.Containers)))
+			return invalid("container", fmt.Sprintf("the pod has %d containers: choose one with -c", len(p.Spec.Containers)))
 		}
 		container = p.Spec.Containers[0].Name
 	}

@@ -76,7 +76,7 @@ func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err)
 var hints = map[string]string{
 	"REVISION_CONFLICT":    "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":      "check whether the change was made before you run the command again",
-	"STORE_FULL":           "the store rejects writes until it is compacted or its quota is raised",
+	"STORE_FULL":           "delete objects and restart the coordinator; for an external etcd, compact it or raise its quota",
 	"NODE_IN_USE":          "stop its agent and let its pods move first",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,

@@ -24,12 +24,17 @@ func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // download reads a manifest from a URL. It names the manifest after the URL, but omits the user and query parts, which may
 // contain credentials.
-func download(ctx context.Context, transport http.RoundTripper, address string) (source, error) {
+func download(ctx context.Context, transport http.RoundTripper, address string) (_ source, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return source{}, fmt.Errorf("-f: %w", err)
 	}
 	name := req.URL.Scheme + "://" + req.URL.Host + req.URL.EscapedPath()
+	defer func() {
+		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+			err = fmt.Errorf("-f %s: the download timed out: save the file first, and pass its path", name)
+		}
+	}()
 	resp, err := (&http.Client{Transport: httpsOnly{transport}, Timeout: downloadTimeout}).Do(req)
 	if err != nil {
 		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err)) // unwrap the *url.Error, whose text includes the whole URL

@@ -6,6 +6,9 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 func TestDownloadNeedsHTTPSAndHidesCredentials(t *testing.T) {
@@ -27,4 +30,20 @@ func TestDownloadNeedsHTTPSAndHidesCredentials(t *testing.T) {
 			t.Errorf("%s from an untrusted server: exit %d, %q", verb, a.status, a.stderr)
 		}
 	}
+}
+
+type stalledTransport struct{}
+
+func (stalledTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	<-req.Context().Done()
+	return nil, req.Context().Err()
+}
+
+func TestStalledDownloadDoesNotSuggestALongerTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, err := download(t.Context(), stalledTransport{}, "https://example.com/app.yaml")
+		if got := cli.Explain(err); !strings.Contains(got, "app.yaml: the download timed out") || strings.Contains(got, "--timeout") {
+			t.Error(got)
+		}
+	})
 }
