@@ -31,11 +31,12 @@ const (
 	Role_ROLE_UNSPECIFIED Role = 0
 	// The role of an agent. It may act only for its own node, and read that node's assignments.
 	Role_ROLE_NODE Role = 1
-	// Reads everything but secrets.
+	// Reads everything except Secrets, tokens and snapshots.
 	Role_ROLE_VIEWER Role = 2
-	// Reads and writes objects.
+	// Reads and writes objects, including Secrets. It cannot delete nodes.
 	Role_ROLE_EDITOR Role = 3
-	// Has all permissions, including token management.
+	// Has the editor's permissions. It can also manage tokens, delete nodes, import and remove images, save snapshots and
+	// call Resume.
 	Role_ROLE_ADMIN Role = 4
 )
 
@@ -572,9 +573,9 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 // ResumeRequest selects what to resume. An empty request resumes failover for the whole cluster.
 type ResumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If set to "deployment/NAME", the deferred restarts of that Deployment proceed, one at a time. The call fails with
-	// NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_HELD) if no restarts
-	// are deferred.
+	// Set this to "deployment/NAME" to let that Deployment's deferred restarts proceed, one at a time. The call fails
+	// with NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_HELD) if no
+	// restarts are deferred.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// The namespace of the Deployment. It is required if the field target is set.
 	Namespace     string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -663,7 +664,7 @@ func (*ResumeResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
-// Token is a join token without its secret.
+// Token describes a token for nodes or users, without its secret.
 type Token struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token's ID.

@@ -54,7 +54,7 @@ type ClusterServiceClient interface {
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
-	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. While other
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other
 	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
 	SaveSnapshot(ctx context.Context, in *SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveSnapshotResponse], error)
 }
@@ -190,7 +190,7 @@ type ClusterServiceServer interface {
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
 	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
-	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. While other
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other
 	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
 	SaveSnapshot(*SaveSnapshotRequest, grpc.ServerStreamingServer[SaveSnapshotResponse]) error
 	mustEmbedUnimplementedClusterServiceServer()

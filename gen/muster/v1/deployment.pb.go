@@ -259,8 +259,8 @@ type DeploymentStrategy struct {
 	// not be set with TYPE_RECREATE.
 	MaxSurge *IntOrPercent `protobuf:"bytes,2,opt,name=max_surge,json=maxSurge,proto3" json:"max_surge,omitempty"`
 	// How many of the desired pods may be unavailable during a rolling update. A percentage (at most 100) is rounded
-	// down. The default is 25%. If this field and max_surge both result in 0 pods, one pod may be unavailable. This field
-	// must not be set with TYPE_RECREATE.
+	// down. The default is 25%. This field and max_surge must not both be 0. If both result in 0 pods after rounding, one
+	// pod may be unavailable. This field must not be set with TYPE_RECREATE.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,3,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -481,9 +481,10 @@ type DeploymentStatus struct {
 	ReadyReplicas int32 `protobuf:"varint,4,opt,name=ready_replicas,json=readyReplicas,proto3" json:"ready_replicas,omitempty"`
 	// The number of pods that have been ready for at least min_ready.
 	AvailableReplicas int32 `protobuf:"varint,5,opt,name=available_replicas,json=availableReplicas,proto3" json:"available_replicas,omitempty"`
-	// The conditions "Available" and "Progressing".
+	// The conditions "Available" and "Progressing". The condition "RestartsHeld" is added when restarts are first
+	// deferred.
 	Conditions []*Condition `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// The number of the latest revision, or 0 if there is none yet.
+	// The number of the latest DeploymentRevision, or 0 if there is none yet.
 	Revision int64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// When the rollout last made progress.
 	ProgressTime  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
@@ -586,7 +587,7 @@ type DeploymentRevision struct {
 	Template *PodTemplate `protobuf:"bytes,2,opt,name=template,proto3" json:"template,omitempty"`
 	// When the template was first seen.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// A copy of the Deployment's kubernetes.io/change-cause annotation. It may be empty.
+	// A copy of the Deployment's kubernetes.io/change-cause annotation, truncated to 1 KiB. It may be empty.
 	ChangeCause string `protobuf:"bytes,4,opt,name=change_cause,json=changeCause,proto3" json:"change_cause,omitempty"`
 	// The Deployment's UID.
 	DeploymentUid string `protobuf:"bytes,5,opt,name=deployment_uid,json=deploymentUid,proto3" json:"deployment_uid,omitempty"`
@@ -1195,8 +1196,8 @@ type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// If true, a missing Deployment is created. The flag has a second effect: if spec.replicas is unset, an existing
-	// Deployment keeps its replica count.
+	// If true, a missing Deployment is created. The flag also affects an existing Deployment. It keeps spec.replicas and
+	// the template's kubectl.kubernetes.io/restartedAt annotation, unless the request sets them.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -1386,7 +1387,7 @@ func (x *DeleteDeploymentRequest) GetUid() string {
 // DeleteDeploymentResponse is the response of DeleteDeployment.
 type DeleteDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The Deployment with its delete_time.
+	// The deleted Deployment. Its delete_time is set.
 	Deployment    *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -162,7 +162,8 @@ func (x *ListImagesRequest) GetNode() string {
 // ListImagesResponse is the response of ListImages.
 type ListImagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The images, most recently used first. The list is limited to 4 MiB.
+	// The images, most recently used first. If the list exceeds 4 MiB, the call fails with FailedPrecondition
+	// (IMAGE_FAILED).
 	Images        []*Image `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -413,7 +414,7 @@ type RemoveImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name. Required.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// A reference or an image's ID. Required.
+	// The image's reference, such as "nginx:1.27", or its ID. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

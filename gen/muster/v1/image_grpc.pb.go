@@ -31,8 +31,8 @@ const (
 //
 // ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
 //   - NotFound (NOT_FOUND): the node is unknown.
-//   - Unavailable (NODE_UNREACHABLE): the node has no session.
-//   - FailedPrecondition (UNSUPPORTED): the node does not run images.
+//   - Unavailable (NODE_UNREACHABLE): the node's agent is not connected.
+//   - FailedPrecondition (UNSUPPORTED): the node does not support container images.
 //   - FailedPrecondition (IMAGE_FAILED): a registry, an archive or the disk caused an error.
 type ImageServiceClient interface {
 	// Lists a node's images. Needs the viewer role.
@@ -41,8 +41,8 @@ type ImageServiceClient interface {
 	PullImage(ctx context.Context, in *PullImageRequest, opts ...grpc.CallOption) (*PullImageResponse, error)
 	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ImportImagesRequest, ImportImagesResponse], error)
-	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
-	// FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
+	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID, the call removes the
+	// image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(ctx context.Context, in *RemoveImageRequest, opts ...grpc.CallOption) (*RemoveImageResponse, error)
 }
 
@@ -103,8 +103,8 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, in *RemoveImageReq
 //
 // ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
 //   - NotFound (NOT_FOUND): the node is unknown.
-//   - Unavailable (NODE_UNREACHABLE): the node has no session.
-//   - FailedPrecondition (UNSUPPORTED): the node does not run images.
+//   - Unavailable (NODE_UNREACHABLE): the node's agent is not connected.
+//   - FailedPrecondition (UNSUPPORTED): the node does not support container images.
 //   - FailedPrecondition (IMAGE_FAILED): a registry, an archive or the disk caused an error.
 type ImageServiceServer interface {
 	// Lists a node's images. Needs the viewer role.
@@ -113,8 +113,8 @@ type ImageServiceServer interface {
 	PullImage(context.Context, *PullImageRequest) (*PullImageResponse, error)
 	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
 	ImportImages(grpc.ClientStreamingServer[ImportImagesRequest, ImportImagesResponse]) error
-	// Removes a tag. Removing an image's last tag also removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or
-	// FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
+	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID, the call removes the
+	// image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(context.Context, *RemoveImageRequest) (*RemoveImageResponse, error)
 	mustEmbedUnimplementedImageServiceServer()
 }

@@ -25,7 +25,7 @@ const (
 
 // ChangeType is the type of a watch event. A client can resume a watch from the revision of an event. It then receives
 // all later changes, possibly with duplicates. Events before SYNCED have revision 0, so resuming from them restarts the
-// watch from the beginning.
+// watch from the beginning. WatchEndpoints and WatchProbes differ: they always start with all matching objects.
 type ChangeType int32
 
 const (
@@ -33,11 +33,13 @@ const (
 	ChangeType_CHANGE_TYPE_UNSPECIFIED ChangeType = 0
 	// The object was created, started to match the filter, or is part of the initial list.
 	ChangeType_CHANGE_TYPE_ADDED ChangeType = 1
-	// The object changed.
+	// The object changed. A resumed watch may also report a new object with this type.
 	ChangeType_CHANGE_TYPE_MODIFIED ChangeType = 2
-	// The object was deleted or no longer matches the filter. The event contains its last known state.
+	// The object was deleted or no longer matches the filter. The event contains its last known state. In a resumed
+	// watch, the event may contain only the namespace and name.
 	ChangeType_CHANGE_TYPE_DELETED ChangeType = 3
-	// The initial list is complete. This event is sent once and contains no object.
+	// The initial list is complete. This event is sent once and contains no object. A resumed watch does not send it,
+	// except for WatchEndpoints.
 	ChangeType_CHANGE_TYPE_SYNCED ChangeType = 4
 )
 
@@ -226,10 +228,11 @@ type ObjectMeta struct {
 	DeleteGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=delete_grace,json=deleteGrace,proto3" json:"delete_grace,omitempty"`
 	// The workload that created the object. It is unset if a user created it.
 	Owner *OwnerReference `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`
-	// Starts at 1 and increases with every change to the spec.
+	// Starts at 1 and increases with every update that changes the object. Unlike in Kubernetes, changes to labels and
+	// annotations count too. Changes to the status do not count.
 	Generation int64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The store revision of the object's last change. If the object is stored as several records, this is their highest
-	// revision. An update with a non-zero revision fails if the object has changed since that revision.
+	// The store revision of the last change to any part of the object. An update with a non-zero revision fails if the
+	// object's metadata or spec has changed since that revision.
 	Revision      int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -493,7 +496,7 @@ type LabelSelector struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Labels that must have these values.
 	MatchLabels map[string]string `protobuf:"bytes,1,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Further requirements; at most 64.
+	// Further requirements. Affinity terms and topology spread constraints allow at most 64.
 	MatchExpressions []*LabelExpression `protobuf:"bytes,2,rep,name=match_expressions,json=matchExpressions,proto3" json:"match_expressions,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache

@@ -84,16 +84,15 @@ func (NodeVerdict) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
-// LeaseState shows whether a node's lease can still be renewed or has been sealed (closed). The coordinator that grants
-// the lease is named in NodeLease.owner.
+// LeaseState shows whether a node's lease can still be renewed.
 type LeaseState int32
 
 const (
 	// This value is never stored.
 	LeaseState_LEASE_STATE_UNSPECIFIED LeaseState = 0
-	// The coordinator that grants the lease acknowledges renewals.
+	// The lease can be renewed.
 	LeaseState_LEASE_STATE_OPEN LeaseState = 1
-	// The leader has asked the coordinator that grants the lease to stop acknowledging renewals.
+	// The leader has requested that the lease be sealed. The coordinator in NodeLease.owner has not confirmed this yet.
 	LeaseState_LEASE_STATE_SEALING LeaseState = 2
 	// The coordinator that granted the lease will not acknowledge any more renewals from this session.
 	LeaseState_LEASE_STATE_SEALED LeaseState = 3
@@ -147,7 +146,7 @@ type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. Nodes have no namespace.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// If true, no new pods are placed on the node.
+	// If true, new pods are kept off the node, unless they tolerate the taint node.kubernetes.io/unschedulable.
 	Unschedulable bool `protobuf:"varint,2,opt,name=unschedulable,proto3" json:"unschedulable,omitempty"`
 	// The information that the agent reports. It is unset until the agent first connects. Ignored in writes.
 	Facts *NodeFacts `protobuf:"bytes,3,opt,name=facts,proto3" json:"facts,omitempty"`
@@ -265,13 +264,13 @@ type NodeFacts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The IP address at which coordinators and pods on other nodes reach the node.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// HOST:PORT of the guard.
+	// The address of the node's guard, as HOST:PORT.
 	GuardAddress string `protobuf:"bytes,2,opt,name=guard_address,json=guardAddress,proto3" json:"guard_address,omitempty"`
 	// The address for the gossip protocol, as HOST:PORT.
 	GossipAddress string `protobuf:"bytes,3,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	// The address at which the agent serves metrics and health checks, as HOST:PORT.
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
-	// Labels given with --labels.
+	// The agent's built-in labels, such as kubernetes.io/hostname, and the labels given with --labels.
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The resources available to pods.
 	Allocatable *ResourceList `protobuf:"bytes,6,opt,name=allocatable,proto3" json:"allocatable,omitempty"`
@@ -283,7 +282,8 @@ type NodeFacts struct {
 	Isolation string `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	// What the node does with a container's image: "run" it, "ignore" it and run the command on the host, or "refuse" the pod.
 	Images string `protobuf:"bytes,10,opt,name=images,proto3" json:"images,omitempty"`
-	// The node's loopback network for pods, such as 127.77.1.0. It is empty if pods use the node's address.
+	// The first loopback /24 subnet from which the node's pods get their addresses, such as 127.77.1.0. A node with over
+	// 250 pods uses further subnets. It is empty if the node has no such subnet.
 	PodNet string `protobuf:"bytes,11,opt,name=pod_net,json=podNet,proto3" json:"pod_net,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,12,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
@@ -300,7 +300,8 @@ type NodeFacts struct {
 	// "host-gw" if the node is part of the cluster's flat pod network. Otherwise "none" or empty.
 	Network string `protobuf:"bytes,18,opt,name=network,proto3" json:"network,omitempty"`
 	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces, have capabilities
-	// other than NET_BIND_SERVICE, and mount any host path.
+	// other than NET_BIND_SERVICE, and mount any host path. A container that runs from an image needs no privilege for
+	// UID 0, GID 0 or the default capabilities.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
 	// Up to 256 directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
@@ -594,7 +595,7 @@ type NodeStatus struct {
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
 	// The node's state according to the gossip protocol: "alive", "dead" or "left". It is empty if unknown.
 	Member string `protobuf:"bytes,5,opt,name=member,proto3" json:"member,omitempty"`
-	// Whether failover is frozen because of a group of lost nodes that includes this node.
+	// Whether the node is one of the lost nodes that caused failover to be frozen.
 	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1071,7 +1072,7 @@ type UpdateNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node as stored.
 	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Whether the object was created, changed or left unchanged.
+	// Whether the node was changed or left unchanged.
 	Result        WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1231,15 +1232,14 @@ type NodeLease struct {
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
 	// How long the lease stays valid after an acknowledged renewal, from 3s to 10min.
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// How long a coordinator may assume that it still owns the lease, counted from when it read this record. The value is
-	// 0 if there is only one active coordinator.
+	// Reserved for clusters with several active coordinators. This version writes 0 and rejects any other value.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
 	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	// Whether the node is quarantined. If true, new sessions are rejected until the lease has expired and the node's pods
-	// have had time to move.
+	// If true, the node's agent may not open a new session until the lease has expired and the node's pods have had time to move.
 	Barred bool `protobuf:"varint,9,opt,name=barred,proto3" json:"barred,omitempty"`
-	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
+	// An ID of the agent's data directory, or empty if unknown. The ID changes when the machine reboots or the directory
+	// is copied.
 	Directory string `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
 	// machine is copied. It is empty if unknown.

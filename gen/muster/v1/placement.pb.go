@@ -29,7 +29,7 @@ const (
 	TaintEffect_TAINT_EFFECT_UNSPECIFIED TaintEffect = 0
 	// New pods are kept off the node.
 	TaintEffect_TAINT_EFFECT_NO_SCHEDULE TaintEffect = 1
-	// New pods are placed on the node only if they fit on no other node.
+	// New pods prefer other nodes, but may still be placed on this node.
 	TaintEffect_TAINT_EFFECT_PREFER_NO_SCHEDULE TaintEffect = 2
 	// New pods are kept off the node, and running pods are evicted.
 	TaintEffect_TAINT_EFFECT_NO_EXECUTE TaintEffect = 3
@@ -83,7 +83,7 @@ func (TaintEffect) EnumDescriptor() ([]byte, []int) {
 type NodePolicy int32
 
 const (
-	// The field's default.
+	// Selects the default: HONOR for node_affinity_policy, and IGNORE for node_taints_policy.
 	NodePolicy_NODE_POLICY_UNSPECIFIED NodePolicy = 0
 	// Nodes on which the pod cannot run are excluded.
 	NodePolicy_NODE_POLICY_HONOR NodePolicy = 1
@@ -623,7 +623,8 @@ type NodeTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 64 requirements on the node's labels.
 	MatchExpressions []*NodeRequirement `protobuf:"bytes,1,rep,name=match_expressions,json=matchExpressions,proto3" json:"match_expressions,omitempty"`
-	// Up to 64 requirements on the node's fields. The only supported field is metadata.name.
+	// Up to 64 requirements on the node's fields. The only supported field is metadata.name. Each requirement must use IN
+	// or NOT_IN with exactly one value.
 	MatchFields   []*NodeRequirement `protobuf:"bytes,2,rep,name=match_fields,json=matchFields,proto3" json:"match_fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -979,8 +980,7 @@ func (x *WeightedPodTerm) GetTerm() *PodTerm {
 // TopologySpreadConstraint spreads matching pods evenly across topology domains.
 type TopologySpreadConstraint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The largest allowed difference between the number of pods in a domain and the number in the emptiest domain. It is
-	// at least 1.
+	// How many more matching pods a topology domain may have than the domain with the fewest. The minimum is 1.
 	MaxSkew int32 `protobuf:"varint,1,opt,name=max_skew,json=maxSkew,proto3" json:"max_skew,omitempty"`
 	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey string `protobuf:"bytes,2,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`

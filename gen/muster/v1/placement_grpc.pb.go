@@ -28,8 +28,7 @@ const (
 //
 // PlacementService explains placement decisions.
 type PlacementServiceClient interface {
-	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND) or Unavailable
-	// (NOT_LEADER).
+	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND).
 	ExplainPod(ctx context.Context, in *ExplainPodRequest, opts ...grpc.CallOption) (*ExplainPodResponse, error)
 }
 
@@ -57,8 +56,7 @@ func (c *placementServiceClient) ExplainPod(ctx context.Context, in *ExplainPodR
 //
 // PlacementService explains placement decisions.
 type PlacementServiceServer interface {
-	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND) or Unavailable
-	// (NOT_LEADER).
+	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND).
 	ExplainPod(context.Context, *ExplainPodRequest) (*ExplainPodResponse, error)
 	mustEmbedUnimplementedPlacementServiceServer()
 }

@@ -27,7 +27,7 @@ const (
 type FailoverClass int32
 
 const (
-	// Invalid. The server rejects this value.
+	// The class is not reported, as in the response of DeletePod.
 	FailoverClass_FAILOVER_CLASS_UNSPECIFIED FailoverClass = 0
 	// The pod moves immediately and may briefly run twice.
 	FailoverClass_FAILOVER_CLASS_FAST FailoverClass = 1
@@ -206,7 +206,8 @@ const (
 	Eviction_EVICTION_UNSPECIFIED Eviction = 0
 	// The pod is deleted, and its workload creates a replacement.
 	Eviction_EVICTION_DELETE Eviction = 1
-	// The pod does not belong to a workload, so it is stopped and bound to another node. It keeps its name and UID.
+	// The pod does not belong to a workload, so it is stopped and bound to another node. It keeps its name and UID. If it
+	// has restartPolicy Never and has already started, it is only stopped.
 	Eviction_EVICTION_MOVE Eviction = 2
 	// No action was needed, because the pod is already leaving its node.
 	Eviction_EVICTION_UNDER_WAY Eviction = 3
@@ -277,7 +278,7 @@ const (
 	StoryKind_STORY_KIND_CRASHED StoryKind = 7
 	// A postStart hook failed.
 	StoryKind_STORY_KIND_HOOK StoryKind = 8
-	// A container was stopped for another reason.
+	// A container was stopped for a reason that no other value covers.
 	StoryKind_STORY_KIND_STOPPED StoryKind = 9
 	// The pod has moved to another node.
 	StoryKind_STORY_KIND_MOVED StoryKind = 10
@@ -885,7 +886,7 @@ func (x *DnsOption) GetValue() string {
 // PodSecurity is a pod's security context. Containers may override it.
 type PodSecurity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A user ID from 0 to 2147483647. If unset, the node's default applies.
+	// A user ID from 0 to 2147483647. It defaults to the image's user. For a host program, the node's default applies.
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
 	// A group ID from 0 to 2147483647. It defaults to the user's primary group.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
@@ -982,13 +983,15 @@ type ContainerSecurity struct {
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
 	// If true, the container is not allowed to start as root (UID 0). It defaults to the pod's setting.
 	RunAsNonRoot *bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3,oneof" json:"run_as_non_root,omitempty"`
-	// Up to 64 capabilities to add. Each entry is either "ALL" or a capability name without the prefix CAP_.
+	// Up to 82 capabilities to add. Each entry is either "ALL" or a capability name without the prefix CAP_.
 	AddCapabilities []string `protobuf:"bytes,4,rep,name=add_capabilities,json=addCapabilities,proto3" json:"add_capabilities,omitempty"`
-	// Up to 64 capabilities to drop. Each entry is either "ALL" or a capability name without the prefix CAP_.
+	// Up to 82 capabilities to drop. Each entry is either "ALL" or a capability name without the prefix CAP_.
 	DropCapabilities []string `protobuf:"bytes,5,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
-	// If true, all paths are read-only except volumes, /tmp and the pod's directory.
+	// If true, the container's file system is read-only. Volumes stay writable, as does the directory that muster creates
+	// for the pod. If the container runs a host program instead of an image, /tmp also stays writable.
 	ReadOnlyRootFilesystem bool `protobuf:"varint,6,opt,name=read_only_root_filesystem,json=readOnlyRootFilesystem,proto3" json:"read_only_root_filesystem,omitempty"`
-	// If false, set-user-ID programs cannot gain privileges. The default is true.
+	// If false, set-user-ID programs cannot gain privileges. The default is true. A node that does not allow privileged
+	// pods always acts as if it were false.
 	AllowPrivilegeEscalation *bool `protobuf:"varint,7,opt,name=allow_privilege_escalation,json=allowPrivilegeEscalation,proto3,oneof" json:"allow_privilege_escalation,omitempty"`
 	// "RuntimeDefault" or "Unconfined". It defaults to the pod's setting.
 	Seccomp       string `protobuf:"bytes,8,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
@@ -1400,7 +1403,7 @@ type KeyReference struct {
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The object's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The key of the value.
+	// The key in the data of the ConfigMap or Secret.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// If true, the object or the key may be missing.
 	Optional      bool `protobuf:"varint,4,opt,name=optional,proto3" json:"optional,omitempty"`
@@ -1469,12 +1472,13 @@ func (x *KeyReference) GetOptional() bool {
 // ResourceReference refers to a container's resource request or limit.
 type ResourceReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The container's name. It defaults to the container that declares the environment variable.
+	// The container's name. It defaults to the container that declares the environment variable. In a volume, it is
+	// required.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// "limits.cpu", "limits.memory", "requests.cpu" or "requests.memory".
 	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
-	// The unit in which the request or limit is expressed, in thousandths of a core or byte. The value is rounded up to
-	// whole units. The default is 1000, which means one core or one byte.
+	// The divisor for the request or limit, in thousandths of a core or byte. The quotient is rounded up. The default is
+	// 1000, which gives the result in cores or bytes.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1755,7 +1759,7 @@ type RestartRule struct {
 	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
 	// If true, the rule matches the codes in exit_codes. If false, it matches all other codes.
 	In bool `protobuf:"varint,2,opt,name=in,proto3" json:"in,omitempty"`
-	// At most 255 codes.
+	// The exit codes to compare with, at most 255.
 	ExitCodes     []int32 `protobuf:"varint,3,rep,packed,name=exit_codes,json=exitCodes,proto3" json:"exit_codes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1904,7 +1908,8 @@ type ContainerPort struct {
 	Number int32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// "TCP" (default) or "UDP".
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// The node's port that is forwarded to this port, from 1 to 65535. Zero means no host port.
+	// The node's port that is forwarded to this port, from 1 to 65535. Zero means no host port. With host_network, zero
+	// selects the value of the field "number".
 	HostPort      int32 `protobuf:"varint,4,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2030,7 +2035,8 @@ type Volume struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An absolute path on the node.
 	HostPath string `protobuf:"bytes,2,opt,name=host_path,json=hostPath,proto3" json:"host_path,omitempty"`
-	// "" (no check), "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice" or "BlockDevice".
+	// What must exist at host_path: "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice" or
+	// "BlockDevice". If it is empty, nothing is checked.
 	HostPathType string `protobuf:"bytes,3,opt,name=host_path_type,json=hostPathType,proto3" json:"host_path_type,omitempty"`
 	// A scratch directory that is removed when the pod leaves its node.
 	EmptyDir *EmptyDir `protobuf:"bytes,4,opt,name=empty_dir,json=emptyDir,proto3" json:"empty_dir,omitempty"`
@@ -2112,7 +2118,7 @@ type FilesVolume struct {
 	// "configMap", "secret", "downwardAPI" or "projected". Unless the volume is "projected", it must have exactly one
 	// source, and that source must have the same kind.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The files' mode, 0 to 0777; default 0644.
+	// The files' mode, at most 0777. The value 0 selects the default, 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
 	// Up to 64 sources.
 	Sources       []*FileSource `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
@@ -2178,7 +2184,7 @@ type FileSource struct {
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The ConfigMap's or Secret's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, the object or a key listed in items may be missing.
+	// If true, the ConfigMap or Secret may be missing. Keys listed in items may be missing too.
 	Optional bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
 	// Up to 1,000 files. If the list is empty, each key of the ConfigMap or Secret becomes a file of the same name. For
 	// the downward API, the files must be listed.
@@ -2474,7 +2480,8 @@ type PodStatus struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The status of each regular container, in the order of the spec.
 	Containers []*ContainerStatus `protobuf:"bytes,8,rep,name=containers,proto3" json:"containers,omitempty"`
-	// How the fence is enforced: "kernel" or "best-effort". It is empty for pods that are not fenced.
+	// How the pod is killed when its node's lease expires. With "kernel", the kernel enforces the deadline. With
+	// "best-effort", the guard finds and kills the pod's processes. It is empty for pods that are not fenced.
 	Fence string `protobuf:"bytes,9,opt,name=fence,proto3" json:"fence,omitempty"`
 	// The status of each init container, in the order of the spec.
 	InitContainers []*ContainerStatus `protobuf:"bytes,10,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
@@ -2599,7 +2606,8 @@ type ContainerStatus struct {
 	Restarts int32 `protobuf:"varint,6,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// The current state.
 	State *ContainerState `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	// The final state of the previous instance. It is unset until the first restart.
+	// The final state of the previous instance. While the container waits to restart, this is the instance that has just
+	// exited.
 	Last *ContainerState `protobuf:"bytes,8,opt,name=last,proto3" json:"last,omitempty"`
 	// The image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
 	ImageId       string `protobuf:"bytes,9,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
@@ -3608,7 +3616,7 @@ type UpdatePodResponse struct {
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
-	// Warnings, each starting with a field path.
+	// Warnings to show to the user. A warning about a field starts with the field's path.
 	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3751,7 +3759,7 @@ func (x *DeletePodRequest) GetAllowSecondCopy() bool {
 // DeletePodResponse is the response of DeletePod.
 type DeletePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod with delete_time set. Deletion is complete when no pod with this UID exists.
+	// The deleted pod. Its delete_time is set. Deletion is complete when no pod with this UID exists.
 	Pod           *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3801,7 +3809,9 @@ type MovePodRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, a pod with the failover class "stay" is moved off a lost node, even though its old instance may still be running.
+	// If true, a pod with the failover class "stay" is moved off a lost node, even though its old instance may still be
+	// running. The flag also overrides the other causes of SECOND_INSTANCE_RISK. A pod with restartPolicy Never is then
+	// marked as Failed instead of being moved.
 	AcceptRisk    bool `protobuf:"varint,3,opt,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4064,7 +4074,7 @@ type TerminalSize struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The terminal's width in characters, at most 65,535.
 	Columns uint32 `protobuf:"varint,1,opt,name=columns,proto3" json:"columns,omitempty"`
-	// Lines; at most 65,535.
+	// The terminal's height in lines, at most 65,535.
 	Rows          uint32 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4214,7 +4224,7 @@ func (x *ExecStart) GetSize() *TerminalSize {
 	return nil
 }
 
-// ExecPodRequest is a message from the client of ExecPod. It is limited to 64 KiB.
+// ExecPodRequest is a message from the client of ExecPod.
 type ExecPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Exactly one field must be set.
@@ -4667,7 +4677,7 @@ func (x *PortForwardStart) GetPort() int32 {
 	return 0
 }
 
-// PortForwardPodRequest is a message from the client of PortForwardPod. It is limited to 64 KiB.
+// PortForwardPodRequest is a message from the client of PortForwardPod.
 type PortForwardPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Exactly one field must be set.
@@ -4855,7 +4865,7 @@ type isPortForwardPodResponse_Output interface {
 }
 
 type PortForwardPodResponse_Connected struct {
-	// The connection is established. It is sent once, as the first message. Always true.
+	// Signals that the connection is established. Only the first message has this field. The value is always true.
 	Connected bool `protobuf:"varint,1,opt,name=connected,proto3,oneof"`
 }
 
@@ -4865,7 +4875,7 @@ type PortForwardPodResponse_Data struct {
 }
 
 type PortForwardPodResponse_DataClosed struct {
-	// The pod has closed its sending side of the connection. Always true.
+	// Signals that the pod has closed its sending side of the connection. The value is always true.
 	DataClosed bool `protobuf:"varint,3,opt,name=data_closed,json=dataClosed,proto3,oneof"`
 }
 
@@ -4996,7 +5006,7 @@ type PodStory struct {
 	Kind StoryKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.StoryKind" json:"kind,omitempty"`
 	// A one-sentence summary.
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
-	// Up to 64 steps, in chronological order.
+	// The timeline of what happened to the pod. It has up to 64 entries, oldest first.
 	Steps []*StoryStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
 	// Notes for the user about the limits of the diagnosis, for example that the agent was unreachable.
 	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
@@ -5111,7 +5121,7 @@ type StoryStep struct {
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The category of the step.
 	Kind StoryStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.StoryStepKind" json:"kind,omitempty"`
-	// The container's name. It is empty if the step concerns the whole pod.
+	// The container's name. It is empty if this timeline entry concerns the whole pod.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
 	// A one-sentence description.
 	Text string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
@@ -5122,7 +5132,7 @@ type StoryStep struct {
 	// The name of the failover phase, such as "fence". It is set if kind is PHASE.
 	Phase string `protobuf:"bytes,7,opt,name=phase,proto3" json:"phase,omitempty"`
 	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF, it is the restart
-	// delay. For KILL, it is the grace period.
+	// delay. For KILL and for the deletion of the pod, it is the grace period.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -51,7 +51,9 @@ type PodServiceClient interface {
 	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
 	// the invalid fields.
 	CreatePod(ctx context.Context, in *CreatePodRequest, opts ...grpc.CallOption) (*CreatePodResponse, error)
-	// Replaces a pod's labels, annotations and the few mutable fields of its spec. Any other change fails with InvalidArgument.
+	// Replaces a pod's labels and annotations. A few spec fields can change, but only while they have their default
+	// value: image_pull_secrets, disable_service_links, image_pull_policy, termination_message_path and
+	// termination_message_policy. Any other change fails with InvalidArgument.
 	UpdatePod(ctx context.Context, in *UpdatePodRequest, opts ...grpc.CallOption) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(ctx context.Context, in *DeletePodRequest, opts ...grpc.CallOption) (*DeletePodResponse, error)
@@ -66,12 +68,12 @@ type PodServiceClient interface {
 	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
 	// the command and its descendants are killed. Needs the editor role.
 	ExecPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecPodRequest, ExecPodResponse], error)
-	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
-	// moved. Fails with FailedPrecondition and one of these reasons:
-	//   - DISRUPTION_BUDGET: the budget named in the message forbids the eviction.
-	//   - NO_OTHER_NODE: a bare pod fits on no other node.
-	//   - FINISHED, NOT_BOUND: a bare pod has finished or has no node.
-	//   - SECOND_INSTANCE_RISK: a bare pod, such as one of class stay, may still be running on a lost node.
+	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
+	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
+	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
+	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
+	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
+	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.
 	EvictPod(ctx context.Context, in *EvictPodRequest, opts ...grpc.CallOption) (*EvictPodResponse, error)
 	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
 	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
@@ -252,7 +254,9 @@ type PodServiceServer interface {
 	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
 	// the invalid fields.
 	CreatePod(context.Context, *CreatePodRequest) (*CreatePodResponse, error)
-	// Replaces a pod's labels, annotations and the few mutable fields of its spec. Any other change fails with InvalidArgument.
+	// Replaces a pod's labels and annotations. A few spec fields can change, but only while they have their default
+	// value: image_pull_secrets, disable_service_links, image_pull_policy, termination_message_path and
+	// termination_message_policy. Any other change fails with InvalidArgument.
 	UpdatePod(context.Context, *UpdatePodRequest) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(context.Context, *DeletePodRequest) (*DeletePodResponse, error)
@@ -267,12 +271,12 @@ type PodServiceServer interface {
 	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
 	// the command and its descendants are killed. Needs the editor role.
 	ExecPod(grpc.BidiStreamingServer[ExecPodRequest, ExecPodResponse]) error
-	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
-	// moved. Fails with FailedPrecondition and one of these reasons:
-	//   - DISRUPTION_BUDGET: the budget named in the message forbids the eviction.
-	//   - NO_OTHER_NODE: a bare pod fits on no other node.
-	//   - FINISHED, NOT_BOUND: a bare pod has finished or has no node.
-	//   - SECOND_INSTANCE_RISK: a bare pod, such as one of class stay, may still be running on a lost node.
+	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
+	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
+	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
+	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
+	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
+	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.
 	EvictPod(context.Context, *EvictPodRequest) (*EvictPodResponse, error)
 	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
 	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs

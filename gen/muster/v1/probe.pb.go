@@ -31,7 +31,7 @@ const (
 	ProbeKind_PROBE_KIND_UNSPECIFIED ProbeKind = 0
 	// A failing container is killed.
 	ProbeKind_PROBE_KIND_LIVENESS ProbeKind = 1
-	// A failing container is not ready.
+	// While this probe fails, the container is not ready.
 	ProbeKind_PROBE_KIND_READINESS ProbeKind = 2
 	// Delays the liveness and readiness probes until it succeeds.
 	ProbeKind_PROBE_KIND_STARTUP ProbeKind = 3
@@ -795,7 +795,8 @@ type ProbeState struct {
 	Verdict ProbeResult `protobuf:"varint,6,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
 	// When the verdict was reached.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
-	// The number of consecutive attempts with the same result.
+	// The number of consecutive attempts with the same result. It is reset to 0 when a startup probe finishes or a
+	// liveness probe kills the container.
 	RunLength int32 `protobuf:"varint,8,opt,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
 	// The latest attempt. It is unset if there has been none.
 	Last *ProbeAttempt `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
@@ -1050,7 +1051,7 @@ type ProbeFilter struct {
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
 	// If set, selects pods by label, in kubectl's selector syntax. At most 4 KiB.
 	LabelSelector string `protobuf:"bytes,3,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// If set, the pod's node must match.
+	// If set, selects only probes of pods on this node.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	// If set, the container's name must match.
 	Container string `protobuf:"bytes,5,opt,name=container,proto3" json:"container,omitempty"`

@@ -33,8 +33,8 @@ const (
 type ProbeServiceClient interface {
 	// Lists the state of every matching probe.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. A client that falls behind gets
-	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
+	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. If the client falls behind,
+	// several changes of a probe may be merged.
 	WatchProbes(ctx context.Context, in *WatchProbesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbesResponse], error)
 	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
 	// agent is not connected.
@@ -118,8 +118,8 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 type ProbeServiceServer interface {
 	// Lists the state of every matching probe.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. A client that falls behind gets
-	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
+	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. If the client falls behind,
+	// several changes of a probe may be merged.
 	WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error
 	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
 	// agent is not connected.

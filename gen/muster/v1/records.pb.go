@@ -32,11 +32,11 @@ type Binding struct {
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The failover class, which is fixed for the lifetime of the binding.
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
-	// "scheduled", or the ID of the failover that moved the pod to this node.
+	// Why the pod is on this node: "scheduled", or the ID of the failover that moved it here.
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The ID that the agent's data directory had when the pod was bound.
+	// The ID of the agent's data directory (NodeFacts.instance) at the time when the pod was bound.
 	Instance string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The UID of the pod's owner. It is empty for a bare pod.
+	// The UID of the pod's owner, or empty if the pod has no owner.
 	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -176,7 +176,7 @@ type HeldStatus struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// True if no process of this epoch is running or will start. It never reverts to false.
+	// True if the pod has no running process in this epoch and will not start one. It never reverts to false.
 	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// The pod's observed state.
 	Status        *PodStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
@@ -519,19 +519,19 @@ func (x *Failover) GetPhases() *FailoverPhases {
 // FailoverPhases contains the durations of the consecutive phases of a failover. A phase that was not reached is unset.
 type FailoverPhases struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time from the last contact with the node until it was first suspected.
+	// The time from the last contact with the old node until the coordinator first suspected a failure.
 	Detect *durationpb.Duration `protobuf:"bytes,1,opt,name=detect,proto3" json:"detect,omitempty"`
-	// The time until the leader reached its verdict.
+	// The time from the end of the detect phase until the leader reached its verdict about the pod's old node.
 	Confirm *durationpb.Duration `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
 	// The time until the old instance was guaranteed to be dead. It is 0 for the failover class "fast".
 	Fence *durationpb.Duration `protobuf:"bytes,3,opt,name=fence,proto3" json:"fence,omitempty"`
-	// The time until the new binding was written.
+	// The time from the end of the fence phase until the new binding was written.
 	Place *durationpb.Duration `protobuf:"bytes,4,opt,name=place,proto3" json:"place,omitempty"`
 	// The time until the new node's agent received the pod.
 	Deliver *durationpb.Duration `protobuf:"bytes,5,opt,name=deliver,proto3" json:"deliver,omitempty"`
-	// The time until the pod's containers were running.
+	// The time from when the new node's agent received the pod until the containers were running.
 	Start *durationpb.Duration `protobuf:"bytes,6,opt,name=start,proto3" json:"start,omitempty"`
-	// The time until the pod was ready.
+	// The time from when the containers were running until the pod was ready.
 	Ready         *durationpb.Duration `protobuf:"bytes,7,opt,name=ready,proto3" json:"ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

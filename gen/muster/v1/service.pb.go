@@ -84,7 +84,7 @@ type ServiceSpec struct {
 	// Up to 100 ports. At least one is required unless cluster_ip is "None" or type is "ExternalName".
 	Ports []*ServicePort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The virtual IPv4 address, or "None" for a headless Service. If it is empty, a new Service is allocated an address
-	// and an existing Service keeps its address. Immutable.
+	// and an existing Service keeps its address. It is immutable, unless the type changes to or from "ExternalName".
 	ClusterIp string `protobuf:"bytes,3,opt,name=cluster_ip,json=clusterIp,proto3" json:"cluster_ip,omitempty"`
 	// If true, unready and terminating pods count as ready endpoints.
 	PublishNotReadyAddresses bool `protobuf:"varint,4,opt,name=publish_not_ready_addresses,json=publishNotReadyAddresses,proto3" json:"publish_not_ready_addresses,omitempty"`
@@ -292,9 +292,9 @@ func (x *ServicePort) GetNodePort() int32 {
 // Endpoints lists the addresses behind a Service.
 type Endpoints struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The Service's name and namespace, and its labels.
+	// The Service's metadata. Endpoints that a user wrote have their own metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// The endpoints, sorted by address.
+	// The endpoints, sorted by address in string order.
 	Endpoints     []*Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1502,7 +1502,7 @@ type WatchEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// Ignored. The watch always starts with all matching endpoints.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1559,7 +1559,7 @@ type WatchEndpointsResponse struct {
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
 	// The changed object. It is unset if the type is SYNCED.
 	Endpoints *Endpoints `protobuf:"bytes,2,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// To continue after this change, pass this revision to a new watch.
+	// The store revision from which the endpoints were computed.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

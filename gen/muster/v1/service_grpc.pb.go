@@ -349,8 +349,8 @@ type EndpointsServiceClient interface {
 	GetEndpoints(ctx context.Context, in *GetEndpointsRequest, opts ...grpc.CallOption) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(ctx context.Context, in *ListEndpointsRequest, opts ...grpc.CallOption) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick succession may
-	// be merged. A resumed watch receives all endpoints again.
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
+	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
 	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
 	// details.
@@ -437,8 +437,8 @@ type EndpointsServiceServer interface {
 	GetEndpoints(context.Context, *GetEndpointsRequest) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(context.Context, *ListEndpointsRequest) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick succession may
-	// be merged. A resumed watch receives all endpoints again.
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
+	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
 	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
 	// details.

@@ -244,7 +244,7 @@ type NodeUsage struct {
 	Agent *Usage `protobuf:"bytes,7,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The CPU usage of all pod supervisors. Their memory is not measured.
 	Supervisors *Usage `protobuf:"bytes,8,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// The delays of the node's probe attempts during the window. It is unset if unknown.
+	// How late the node's probe attempts started since the previous measurement. It is unset if unknown.
 	Probes        *ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -351,7 +351,7 @@ type ProbeLateness struct {
 	// The number of attempts that started late. An attempt is late if its delay exceeds 500 ms and also exceeds a tenth
 	// of the probe's period.
 	Late int64 `protobuf:"varint,2,opt,name=late,proto3" json:"late,omitempty"`
-	// The longest delay.
+	// The longest delay between an attempt's scheduled time and its start.
 	Most *durationpb.Duration `protobuf:"bytes,3,opt,name=most,proto3" json:"most,omitempty"`
 	// True if the agent cannot keep up with the probe schedule. Probes then run less often, but skipped attempts never
 	// count as failures.

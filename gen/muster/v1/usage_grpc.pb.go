@@ -29,7 +29,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
-// Measurements are kept only in memory, and expire after 30 seconds or when the agent's session ends.
+// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session ends.
 type UsageServiceClient interface {
 	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(ctx context.Context, in *ListPodUsagesRequest, opts ...grpc.CallOption) (*ListPodUsagesResponse, error)
@@ -82,7 +82,7 @@ func (c *usageServiceClient) ListProbeUsages(ctx context.Context, in *ListProbeU
 // for forward compatibility.
 //
 // UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
-// Measurements are kept only in memory, and expire after 30 seconds or when the agent's session ends.
+// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session ends.
 type UsageServiceServer interface {
 	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(context.Context, *ListPodUsagesRequest) (*ListPodUsagesResponse, error)

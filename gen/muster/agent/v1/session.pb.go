@@ -433,7 +433,7 @@ type ConnectRequest_Restarts struct {
 }
 
 type ConnectRequest_Holdings struct {
-	// The node's local pods. They are sent once, immediately after Welcome, if Welcome.ask_holdings is set.
+	// The pods that are present on the node. They are sent once, immediately after Welcome, if Welcome.ask_holdings is set.
 	Holdings *Holdings `protobuf:"bytes,40,opt,name=holdings,proto3,oneof"`
 }
 
@@ -513,8 +513,8 @@ type Holding struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Whether the pod may keep running in this epoch. This is true if the pod is running, is not being stopped, and has
-	// not reached the deadline at which the fence kills it.
+	// Whether the pod may keep running in this epoch. For a fenced pod, this requires an unexpired lease. For other pods,
+	// it requires a running sandbox. The field is false if the pod was stopped or removed.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// Whether the pod has finished. None of its containers is running or will restart.
 	Final         bool `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
@@ -589,13 +589,14 @@ type Hello struct {
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// The session number. For the same value of the field "instance", it must increase with each new session.
+	// The session number. It must increase with each new session that the agent opens with the same data directory.
 	Session int64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// Information about the node.
 	Facts *v1.NodeFacts `protobuf:"bytes,6,opt,name=facts,proto3" json:"facts,omitempty"`
-	// The latest cluster generation that the agent has seen, or 0. A coordinator with an older generation rejects the session.
+	// The highest Welcome.generation that the agent has seen, or 0. The generation increases with every restore from a
+	// snapshot. A coordinator with a lower generation has outdated data, and rejects the session.
 	Generation int64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
 	// Whether the agent supports the Holdings message.
 	SaysHoldings bool `protobuf:"varint,8,opt,name=says_holdings,json=saysHoldings,proto3" json:"says_holdings,omitempty"`
@@ -770,13 +771,13 @@ type ResultBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The reference time for start_us.
 	Base *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
-	// The number that identifies the probe. It is Assignment.first_probe_handle plus the probe's index in the pod.
+	// The number that identifies the probe. Assignment.first_probe_handle describes the numbering.
 	Handle []uint32 `protobuf:"varint,2,rep,packed,name=handle,proto3" json:"handle,omitempty"`
 	// Two values in one number. The lowest 4 bits are a muster.v1.ProbeOutcome, and the next 4 bits are a muster.v1.ProbeResult.
 	Outcome []uint32 `protobuf:"varint,3,rep,packed,name=outcome,proto3" json:"outcome,omitempty"`
 	// The start time of the attempt, in microseconds after ResultBatch.base.
 	StartUs []uint64 `protobuf:"varint,4,rep,packed,name=start_us,json=startUs,proto3" json:"start_us,omitempty"`
-	// Wall time, in microseconds.
+	// How long the attempt took, in microseconds.
 	DurationUs []uint32 `protobuf:"varint,5,rep,packed,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
 	// The CPU time in microseconds, plus 1. The value 0 means "not measured".
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
@@ -1034,14 +1035,14 @@ type UsageBatch struct {
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// Identifies the container. The value is the handle of its liveness probe (see Assignment.first_probe_handle). That
-	// handle is reserved even if the container has no liveness probe.
+	// The number that identifies each container. A container uses the number of its liveness probe, which is assigned
+	// even if there is no such probe. See Assignment.first_probe_handle.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
 	// The CPU usage in millionths of a core, plus 1. The value 0 means "unknown".
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
 	// The memory working set in bytes, plus 1. The value 0 means "unknown".
 	MemoryBytes []uint64 `protobuf:"varint,8,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// The delays of probe attempts since the previous batch.
+	// How late probe attempts started. It covers the time since the previous UsageBatch.
 	Probes        *v1.ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1345,7 +1346,7 @@ type ConnectResponse_StatusAck struct {
 }
 
 type ConnectResponse_Ask struct {
-	// A request that the agent serves by calling Answer or Interact.
+	// A request to the agent. The agent responds by calling the Answer RPC or the Interact RPC.
 	Ask *Ask `protobuf:"bytes,4,opt,name=ask,proto3,oneof"`
 }
 
@@ -1444,10 +1445,10 @@ type StandbyImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The full image reference.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The imageID that the pod reports. It is set only if imagePullPolicy is Always. If the standby node has stored the
-	// image with a different ID, it pulls the image again.
+	// The ID of the image that the pod is running on its current node. It is set only if imagePullPolicy is Always. If
+	// the standby node's copy has a different ID, that node pulls the image again.
 	ImageId string `protobuf:"bytes,2,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
-	// The contents of the pod's pull secrets.
+	// The contents of the imagePullSecrets of the pod that uses the image.
 	DockerConfigs [][]byte `protobuf:"bytes,3,rep,name=docker_configs,json=dockerConfigs,proto3" json:"docker_configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1523,12 +1524,13 @@ type Welcome struct {
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// If true, the agent's next message must be Holdings. The coordinator waits for that message before it sends assignments.
+	// If true, the agent must next send the list of its pods, in a Holdings message. The coordinator sends no assignments
+	// until then.
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
 	// If true, the agent may send NodeFacts again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
-	// Whether the coordinator supports container images. An older coordinator treats a node with the image mode "run" as
-	// if the mode were "refuse".
+	// Whether the coordinator supports container images. An older coordinator does not know the value "run" in
+	// NodeFacts.images, and treats it as "refuse".
 	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1646,7 +1648,7 @@ type Assignments struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The store revision that the assignments reflect.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// If true, this is a full sync, and the agent must stop all pods that are not listed. Otherwise it is an incremental update.
+	// If true, this update lists all of the node's pods, and the agent must stop any others. Otherwise it contains only changes.
 	Full bool `protobuf:"varint,2,opt,name=full,proto3" json:"full,omitempty"`
 	// New and changed assignments.
 	Assignments []*Assignment `protobuf:"bytes,3,rep,name=assignments,proto3" json:"assignments,omitempty"`
@@ -1654,9 +1656,9 @@ type Assignments struct {
 	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// If true, the agent keeps unlisted pods running, unless they are fenced. The coordinator sets this flag after the
-	// cluster is restored from a snapshot. It clears the flag when replacement pods are ready, and the agent then stops
-	// the unlisted pods.
+	// If true, the agent keeps running pods that are not assigned to it. It still stops such pods if they are fenced. The
+	// flag is set after a restore, because the snapshot may assign a running pod to a different node. The coordinator
+	// clears the flag when the pods are ready on their assigned nodes.
 	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1934,8 +1936,8 @@ type RestartGuard struct {
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
-	// While the agent is disconnected, it lets deferred restarts proceed slowly. This is the interval between two such
-	// restarts in one Deployment. The range is 1s to 24h, and the default is 10min.
+	// The interval between two deferred restarts of a Deployment's pods while the agent is disconnected. The range is 1s
+	// to 24h, and the default is 10min.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2060,16 +2062,16 @@ func (x *RestartBatch) GetWords() []*RestartWord {
 	return nil
 }
 
-// RestartWord is an agent's report to the restart limiter about one binding of a pod.
+// RestartWord reports a pod's liveness failures and restarts. The agent sends it to the restart limiter.
 type RestartWord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The version of the latest RestartGuard that the agent has applied, or 0.
+	// The version of the latest RestartGuard message that the agent has applied, or 0 if there is none.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// A copy of RestartGuard.allowed, from the latest RestartGuard that the agent has applied.
+	// Whether the agent may restart the pod. It is copied from the latest RestartGuard message that the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
@@ -2277,7 +2279,7 @@ type Network struct {
 	PodCidr string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// The range from which pod subnets are allocated, such as 10.77.0.0/16.
 	ClusterCidr string `protobuf:"bytes,2,opt,name=cluster_cidr,json=clusterCidr,proto3" json:"cluster_cidr,omitempty"`
-	// If true, this is a full sync. Otherwise it is an incremental update.
+	// If true, this update replaces all routes that were sent before. Otherwise it contains only changes.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	// Up to 2,000 new or changed routes to other nodes.
 	Nodes []*NetworkNode `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -2428,7 +2430,7 @@ func (x *NetworkNode) GetPodCidr() string {
 // Services contains the data that a node needs to resolve the names of Services and forward their traffic.
 type Services struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If true, this is a full sync. Otherwise it is an incremental update.
+	// If true, this update replaces all Services that were sent before. Otherwise it contains only changes.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
 	// New and changed Services with all their endpoints, up to 4 MiB in total.
 	Services []*NamedService `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
@@ -2592,9 +2594,10 @@ func (x *NamedService) GetUnreachable() int32 {
 // Configs contains the ConfigMaps and Secrets that the node's pods use. They are sent before the assignments that need them.
 type Configs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If true, this is a full sync. Otherwise it is an incremental update.
+	// If true, this update replaces all objects that were sent before. Otherwise it contains only changes.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
-	// New and changed objects. The agent may assume that an object does not exist if a pod needs it and it was never sent.
+	// New and changed ConfigMaps and Secrets. If a pod needs one that was never sent, the agent may assume that it does
+	// not exist.
 	Objects []*ConfigObject `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"`
 	// Objects that were deleted or are no longer used.
 	Removed []*ConfigKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
@@ -2836,7 +2839,7 @@ func (x *ObjectKey) GetName() string {
 	return ""
 }
 
-// Ask is a request from the coordinator to the agent. The agent responds by calling Answer or Interact.
+// Ask is a request from the coordinator to the agent. The agent sends its response through the RPC Answer or the RPC Interact.
 type Ask struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The request ID, which the response must repeat.
@@ -2995,13 +2998,13 @@ type Ask_Forward struct {
 }
 
 type Ask_Evidence struct {
-	// Reads the termination records and recent probe results of a pod's containers.
+	// Reads a pod's recent container terminations and probe results.
 	Evidence *EvidenceAsk `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
 }
 
 type Ask_Image struct {
-	// Performs an operation on the image store. The agent responds by calling Interact. It sends the resulting images
-	// and then exit code 0.
+	// Performs an operation on the node's images. The agent responds by calling Interact. In that stream, the agent
+	// describes each resulting image, and then sends exit_code 0 to signal success.
 	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
 }
 
@@ -3123,7 +3126,7 @@ type ImageAsk_Pull struct {
 }
 
 type ImageAsk_Import struct {
-	// Imports an image archive, which is sent in the stdin messages of Interact. Always true.
+	// Imports an image archive. The archive is sent as stdin data through the Interact RPC. Always true.
 	Import bool `protobuf:"varint,3,opt,name=import,proto3,oneof"`
 }
 
@@ -3200,7 +3203,7 @@ type ContainerEvidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The container's name.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
-	// Up to 3 recent termination records, oldest first.
+	// How the container's latest instances terminated. There are at most 3 entries, oldest first.
 	Ends []*InstanceEnd `protobuf:"bytes,2,rep,name=ends,proto3" json:"ends,omitempty"`
 	// When the next instance may start. It is unset if no restart is pending.
 	RestartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
@@ -3309,7 +3312,7 @@ type InstanceEnd struct {
 	MemoryBytes int64 `protobuf:"varint,9,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// When memory_bytes was measured.
 	MemoryTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=memory_time,json=memoryTime,proto3" json:"memory_time,omitempty"`
-	// Suggests a likely cause. It is usually empty.
+	// A likely cause of the termination. It is usually empty.
 	Hint          string `protobuf:"bytes,11,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3805,7 +3808,7 @@ func (x *FollowAsk) GetKind() v1.ProbeKind {
 	return v1.ProbeKind(0)
 }
 
-// AnswerRequest is one message of the agent's response to an Ask. It is limited to 1 MiB.
+// AnswerRequest is one part of the agent's response to an Ask message from the coordinator. It is limited to 1 MiB.
 type AnswerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the Ask message that is being answered. It is set in the first message of the stream.
@@ -4053,10 +4056,10 @@ func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
 	return nil
 }
 
-// AnswerError explains why the agent could not serve an Ask.
+// AnswerError explains why the agent could not serve a request from the coordinator.
 type AnswerError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of the API's reasons, such as NOT_FOUND.
+	// One of the API's error reasons, such as NOT_FOUND.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable explanation.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
@@ -4271,19 +4274,19 @@ type InteractRequest_Error struct {
 }
 
 type InteractRequest_Taken struct {
-	// The number of stdin bytes that the agent acknowledges with this message. At most 64 KiB may be unacknowledged.
-	// Because of this limit, the agent can keep reading the stream even if the command does not read its input. The
-	// agent therefore always notices when the stream ends.
+	// The number of stdin bytes that the agent acknowledges with this message. The coordinator may send at most 64 KiB
+	// of unacknowledged input. The agent can buffer that much, so it keeps reading the stream and notices a disconnect,
+	// even if the command ignores its input.
 	Taken uint32 `protobuf:"varint,6,opt,name=taken,proto3,oneof"`
 }
 
 type InteractRequest_Connected struct {
-	// The forwarded connection is established. Always true.
+	// Signals that the forwarded connection is established. The value is always true.
 	Connected bool `protobuf:"varint,20,opt,name=connected,proto3,oneof"`
 }
 
 type InteractRequest_StdoutClosed struct {
-	// The pod has closed its sending side of the forwarded connection. Always true.
+	// Signals that the pod will send no more data on the forwarded connection. The value is always true.
 	StdoutClosed bool `protobuf:"varint,21,opt,name=stdout_closed,json=stdoutClosed,proto3,oneof"`
 }
 
@@ -4449,17 +4452,16 @@ func (*AnswerResponse) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
-// RenewRequest renews a node's lease. It is limited to 4 KiB, including results.
+// RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
 type RenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The session's number.
 	Session int64 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
 	// The renewal's sequence number, which starts at 1 in each session.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// Whether the agent has received a full sync of its assignments.
+	// Whether the agent has received the complete list of its assignments in this session.
 	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
-	// The fence kills each fenced pod at a deadline, unless the lease is renewed. This is the time until the last of
-	// these deadlines.
+	// The longest time that any fenced pod on the node can keep running if the lease is not renewed.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
 	Results       *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
