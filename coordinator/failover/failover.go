@@ -54,8 +54,8 @@ const (
 	// AnswerTTL limits how long a witness's answer is used. Every answer expires after 1.5 × AnswerTTL. While failover is frozen,
 	// a witness that could not reach a node is asked again only after AnswerTTL.
 	AnswerTTL = 10 * time.Second
-	// breakerWindow is the period over which lost nodes are counted to decide whether to freeze failover.
-	breakerWindow = time.Minute
+	// lossWindow is the period over which lost nodes are counted to decide whether to freeze failover.
+	lossWindow = time.Minute
 	// flapCount is how many times a node must be lost within flapWindow to count as flapping. A flapping node is the last choice
 	// for new pods.
 	flapCount = 3
@@ -79,8 +79,8 @@ type Input struct {
 	// LeaseTTL is the duration of node leases.
 	LeaseTTL time.Duration
 	Nodes    []Signals
-	// FreePods is the number of additional pods that the Ready nodes can run.
-	FreePods int
+	// SpareCapacity is the number of additional pods that the Ready nodes can run.
+	SpareCapacity int
 
 	// connected counts the nodes that have a session. This field and the following ones are set by Tracker.observeFleet.
 	connected int
@@ -127,9 +127,9 @@ type Tracker struct {
 	isolated   bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
-	frozen        string
-	// frozenFor contains the lost nodes that caused failover to freeze.
-	frozenFor map[string]bool
+	freezeReason  string
+	// lostAtFreeze contains the lost nodes that caused failover to freeze.
+	lostAtFreeze map[string]bool
 	// readyAtFreeze is set when failover freezes because many nodes are lost. It is the number of Ready nodes before these losses.
 	readyAtFreeze int
 	// resumedUntil is set when a user resumes failover. Until this monotonic time, failover cannot freeze again. Nodes that are
@@ -192,7 +192,7 @@ func (t *Tracker) Decide(in Input) Plan {
 	t.decideFreeze(&p, &in, lost)
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
-		frozen := t.frozenFor[s.Node]
+		frozen := t.lostAtFreeze[s.Node]
 		if _, writes := p.Status[s.Node]; writes || frozen != s.StoredFrozen {
 			status := t.nodes[s.Node].status()
 			status.Frozen = frozen

@@ -68,7 +68,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 		}
 	}
 	f.plan = f.Decide(Input{
-		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free,
+		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free,
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
@@ -561,7 +561,7 @@ func TestPodsStayNotReadyUntilTheirNodeIsReady(t *testing.T) {
 }
 
 // Each case loses some nodes of a fleet, and checks whether failover is frozen or rate-limited.
-func TestCircuitBreaker(t *testing.T) {
+func TestMassLossFreezesOrSlowsFailover(t *testing.T) {
 	for _, c := range []struct {
 		nodes, domains, lost int
 		confirmed            bool // if true, all remaining nodes confirm the loss; otherwise only one does

@@ -11,7 +11,7 @@ import (
 // decideFreeze either freezes failover, or copies the lost nodes to p.Evacuate. Freezing protects against faults on the
 // coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
 //
-// A mass loss means that more than a third of the Ready nodes, and at least three, were lost within breakerWindow. Failover freezes:
+// A mass loss means that more than a third of the Ready nodes, and at least three, were lost within lossWindow. Failover freezes:
 //
 //   - after a mass loss that leaves fewer than half of the nodes Ready,
 //   - after a mass loss that witnesses have not confirmed, and
@@ -30,17 +30,17 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			readyNow++
 		}
 		waiting = waiting || s.HasPods && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
-		gone := n.verdict == spec.VerdictLost && !n.inherited || n.inherited && t.frozenFor[s.Node]
+		gone := n.verdict == spec.VerdictLost && !n.staleVerdict || n.staleVerdict && t.lostAtFreeze[s.Node]
 		switch {
 		case gone && n.lastReady >= 0 && t.countsAsRecent(s.Node, n, in.Now):
 			recent[s.Node] = true
 			hasPods = hasPods || s.HasPods
 			recentlyReady++
-		case n.lastReady >= 0 && n.lastReady >= in.Now-breakerWindow:
+		case n.lastReady >= 0 && n.lastReady >= in.Now-lossWindow:
 			recentlyReady++
 		}
 	}
-	if t.frozenFor != nil {
+	if t.lostAtFreeze != nil {
 		recentlyReady = max(recentlyReady, t.readyAtFreeze)
 	}
 	massLoss := hasPods && isMassLoss(len(recent), recentlyReady)
@@ -57,27 +57,27 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			}
 		}
 	}
-	t.frozen = ""
+	t.freezeReason = ""
 	switch {
 	case in.Now < t.resumedUntil:
 	case massLoss && 2*readyNow < recentlyReady:
-		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
+		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
 			len(recent), recentlyReady, readyNow)
 	case massLoss && !confirmed:
-		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
+		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
 	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
-		t.frozen = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
+		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
 	}
-	if t.frozen != "" {
-		t.frozenFor, t.readyAtFreeze = recent, recentlyReady
-		p.Frozen = t.frozen
+	if t.freezeReason != "" {
+		t.lostAtFreeze, t.readyAtFreeze = recent, recentlyReady
+		p.Frozen = t.freezeReason
 		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		return
 	}
-	t.frozenFor = nil
+	t.lostAtFreeze = nil
 	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
 	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) {
-		p.MovesPerSecond = max(1, in.FreePods/5)
+		p.MovesPerSecond = max(1, in.SpareCapacity/5)
 	}
 	p.Evacuate = lost
 }
@@ -85,37 +85,37 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
 // Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
-// breakerWindow. Only nodes that are lost after that period can cause a new freeze.
+// lossWindow. Only nodes that are lost after that period can cause a new freeze.
 func (t *Tracker) Resume(now time.Duration) bool {
-	if t.frozen == "" {
+	if t.freezeReason == "" {
 		return false
 	}
-	t.frozen, t.frozenFor, t.resumedUntil, t.isolated, t.isolatedAt = "", nil, now+breakerWindow, false, 0
+	t.freezeReason, t.lostAtFreeze, t.resumedUntil, t.isolated, t.isolatedAt = "", nil, now+lossWindow, false, 0
 	return true
 }
 
 // countsAsRecent reports whether a lost node counts toward freezing failover. Nodes that caused the current freeze always count.
-// Other nodes count if they were lost in the last breakerWindow. Losses before or shortly after a call to Resume do not count.
+// Other nodes count if they were lost in the last lossWindow. Losses before or shortly after a call to Resume do not count.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
-	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
+	return t.lostAtFreeze[name] || n.since >= now-lossWindow && n.since > t.resumedUntil
 }
 
-// confirmed is like Tracker.corroborated, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
+// confirmed is like Tracker.confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
 // could become unconfirmed only because different witnesses were asked.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
-	n, now := t.nodes[s.Node], t.corroborated(s, in)
-	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
-	return n.confirmed || now
+	n, current := t.nodes[s.Node], t.confirmedNow(s, in)
+	n.confirmed = (n.confirmed || current) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
+	return n.confirmed || current
 }
 
-// corroborated reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these
+// confirmedNow reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these
 // is enough:
 //   - The node's guard answers, or its port refuses the connection. Both show that the network works.
 //   - A quorum of witnesses cannot reach the node.
 //
-// The quorum is half of the Ready nodes in other zones. If other zones have no Ready nodes, it is half of all Ready nodes. In a
+// The quorum is half of the Ready nodes in other zones (Signals.Domain). If there are none, it is half of all Ready nodes. In a
 // large cluster, only some nodes are asked. The quorum is then half of those that responded, but at least half of maxWitnesses.
-func (t *Tracker) corroborated(s *Signals, in *Input) bool {
+func (t *Tracker) confirmedNow(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
 	}

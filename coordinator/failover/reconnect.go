@@ -52,17 +52,17 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		// The node is new to this leader. Start with the stored verdict, and measure the node's silence from now.
 		n = &node{
 			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
-			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
+			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, staleVerdict: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
 			// Treat the node as recently Ready. If it is lost, it then counts in the decision to freeze failover.
 			n.lastReady = in.Now
 		}
 		if s.StoredFrozen {
-			if t.frozenFor == nil {
-				t.frozenFor = map[string]bool{}
+			if t.lostAtFreeze == nil {
+				t.lostAtFreeze = map[string]bool{}
 			}
-			t.frozenFor[s.Node] = true
+			t.lostAtFreeze[s.Node] = true
 		}
 		t.nodes[s.Node] = n
 	}
@@ -80,7 +80,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 // awaitReconnect gives the node time to reconnect after the coordinator's network has recovered. An Unreachable node is treated
 // as Ready during this time.
 func (n *node) awaitReconnect(in *Input) {
-	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
+	n.waitStart, n.lastSeen, n.reconnected, n.staleVerdict = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
 		n.verdict, n.cause, n.notReady, n.since, n.wall = spec.VerdictReady, "", false, in.Now, in.Wall
 	}

@@ -37,9 +37,9 @@ type node struct {
 	cause    string
 	notReady bool
 	member   string
-	// inherited is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
+	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
 	// never moved because of such a verdict.
-	inherited bool
+	staleVerdict bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
 	// lastSeenRunning is the last monotonic time at which a check found the agent running but not renewing its lease.
@@ -70,18 +70,18 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
 	switch {
 	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:
-		n.inherited = false
+		n.staleVerdict = false
 		if s.Member == "dead" {
 			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
 		}
 		return spec.VerdictReady, ""
-	case n.inherited && n.verdict == spec.VerdictReady && expected:
+	case n.staleVerdict && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // the node still has time to reconnect
-	case n.inherited && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
+	case n.staleVerdict && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
 		return n.verdict, n.cause // keep the earlier verdict until the guard has been checked
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
-	n.inherited = n.inherited && !known
+	n.staleVerdict = n.staleVerdict && !known
 	n.graceExpired = verdict == spec.VerdictAgentDown &&
 		in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
 	if n.graceExpired {
@@ -190,7 +190,7 @@ func (n *node) status() spec.NodeStatus {
 // evacuationCause returns why pods may move off the node, or "" if they must stay.
 func (n *node) evacuationCause(s *Signals, in *Input) string {
 	switch {
-	case !s.HasPods || n.inherited || n.verdict != spec.VerdictLost:
+	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost:
 		return ""
 	case n.graceExpired:
 		return string(spec.VerdictAgentDown)

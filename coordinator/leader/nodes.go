@@ -85,7 +85,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 		}
 		t.mu.Unlock()
 		if n.Verdict() == spec.VerdictReady && n.Info != nil {
-			in.FreePods += max(0, int(n.Info.MaxPods)-len(perNode[n.Name]))
+			in.SpareCapacity += max(0, int(n.Info.MaxPods)-len(perNode[n.Name]))
 		}
 		in.Nodes = append(in.Nodes, s)
 		sealer := t.sealers[n.Name]
