@@ -29,21 +29,23 @@ type Container struct {
 
 // Tracker tracks the verdict of one probe. Create it with New.
 type Tracker struct {
-	container Container
-	since     time.Time
-	delay     time.Duration
-	success   int32
-	failure   int32
-	run       int32
-	kind      spec.ProbeKind
-	last      spec.Result
-	verdict   spec.Result
-	paused    bool
+	container        Container
+	since            time.Time
+	delay            time.Duration
+	successThreshold int32
+	failureThreshold int32
+	consecutive      int32
+	kind             spec.ProbeKind
+	last             spec.Result
+	verdict          spec.Result
+	paused           bool
 }
 
 // New returns a Tracker whose verdict is unknown.
 func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
-	return Tracker{kind: kind, success: max(1, p.SuccessThreshold), failure: max(1, p.FailureThreshold), delay: p.InitialDelay}
+	return Tracker{
+		kind: kind, successThreshold: max(1, p.SuccessThreshold), failureThreshold: max(1, p.FailureThreshold), delay: p.InitialDelay,
+	}
 }
 
 // SetContainer updates the container's state and reports whether the verdict changed.
@@ -54,7 +56,7 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if c.Instance != t.container.Instance {
-		t.last, t.run, t.paused = spec.ResultUnknown, 0, false
+		t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false
 		t.verdict = spec.ResultUnknown
 		if c.Instance != "" && !c.Adopted {
 			t.verdict = initial(t.kind)
@@ -88,8 +90,8 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 	t.verdict = v
 }
 
-// Open reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of docs/probes.md).
-func (t *Tracker) Open(now time.Time) bool {
+// MayRun reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of docs/probes.md).
+func (t *Tracker) MayRun(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
@@ -102,8 +104,8 @@ func (t *Tracker) Enabled() bool {
 	return t.container.Started != (t.kind == spec.Startup)
 }
 
-// OpensAt returns the time at which the probe's initial delay ends.
-func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
+// DelayEnd returns the time at which the probe's initial delay ends.
+func (t *Tracker) DelayEnd() time.Time { return t.container.StartedAt.Add(t.delay) }
 
 // Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
 // reaches the threshold (rules 5.2.11 to 5.2.13 of docs/probes.md).
@@ -115,20 +117,20 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 		return false // the result is discarded (rule 4.3)
 	}
 	if r != t.last {
-		t.last, t.run = r, 0
+		t.last, t.consecutive = r, 0
 	}
-	t.run++
-	threshold := t.success
+	t.consecutive++
+	threshold := t.successThreshold
 	if r == spec.ResultFailure {
-		threshold = t.failure
+		threshold = t.failureThreshold
 	}
-	if t.run < threshold {
+	if t.consecutive < threshold {
 		return false
 	}
 	changed = t.verdict != r
 	t.set(r, now)
 	if t.kind == spec.Startup || t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred {
-		t.paused, t.run = true, 0
+		t.paused, t.consecutive = true, 0
 	}
 	return changed
 }
@@ -140,7 +142,7 @@ func (t *Tracker) Verdict() spec.Result { return t.verdict }
 func (t *Tracker) Since() time.Time { return t.since }
 
 // RunLength returns how many times in a row the probe has had its latest result. It is reset to 0 when Observe pauses the probe.
-func (t *Tracker) RunLength() int32 { return t.run }
+func (t *Tracker) RunLength() int32 { return t.consecutive }
 
 // Instance returns the ID of the newest instance.
 func (t *Tracker) Instance() string { return t.container.Instance }

@@ -50,8 +50,8 @@ func TestRulesOfOneStep(t *testing.T) {
 			for _, r := range tc.observe {
 				tr.Observe(r, t0)
 			}
-			if tr.Verdict() != tc.want || tr.Open(t0) != tc.open {
-				t.Errorf("verdict %v, open %v; want %v, %v", tr.Verdict(), tr.Open(t0), tc.want, tc.open)
+			if tr.Verdict() != tc.want || tr.MayRun(t0) != tc.open {
+				t.Errorf("verdict %v, open %v; want %v, %v", tr.Verdict(), tr.MayRun(t0), tc.want, tc.open)
 			}
 		})
 	}
@@ -63,10 +63,10 @@ func TestStartupProbePausesAfterAnyVerdict(t *testing.T) {
 		f := running("a")
 		f.Started = false
 		tr.SetContainer(f, t0)
-		if tr.Verdict() != spec.ResultUnknown || !tr.Open(t0) {
-			t.Errorf("5.3: startup begins with %v, open %v; want unknown and open", tr.Verdict(), tr.Open(t0))
+		if tr.Verdict() != spec.ResultUnknown || !tr.MayRun(t0) {
+			t.Errorf("5.3: startup begins with %v, open %v; want unknown and open", tr.Verdict(), tr.MayRun(t0))
 		}
-		if !tr.Observe(r, t0) || tr.Open(t0) {
+		if !tr.Observe(r, t0) || tr.MayRun(t0) {
 			t.Errorf("5.2.13: the startup probe is not paused after %v", r)
 		}
 	}
@@ -75,7 +75,7 @@ func TestStartupProbePausesAfterAnyVerdict(t *testing.T) {
 func TestGates(t *testing.T) {
 	delayed := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
 	delayed.SetContainer(running("a"), t0)
-	if delayed.Open(t0.Add(4999*time.Millisecond)) || !delayed.Open(t0.Add(5*time.Second)) {
+	if delayed.MayRun(t0.Add(4999*time.Millisecond)) || !delayed.MayRun(t0.Add(5*time.Second)) {
 		t.Error("5.2.8: the initial delay does not count from the container's start")
 	}
 	slow := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
@@ -83,14 +83,14 @@ func TestGates(t *testing.T) {
 	f.Started = false
 	slow.SetContainer(f, t0)
 	f.Started = true // startup succeeds long after the container started
-	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.Open(t0.Add(20 * time.Second)) {
+	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.MayRun(t0.Add(20 * time.Second)) {
 		t.Error("5.3.1: the initial delay counts from the end of startup, want from the container's start")
 	}
 	none := tracker(spec.Liveness, 1, 1)
-	if none.Open(t0) {
+	if none.MayRun(t0) {
 		t.Error("5.2.1: the probe runs before the container's state is known")
 	}
-	if none.SetContainer(Container{Running: true, Started: true}, t0); none.Open(t0) {
+	if none.SetContainer(Container{Running: true, Started: true}, t0); none.MayRun(t0) {
 		t.Error("5.2.3: the probe runs without an instance")
 	}
 	live, start := tracker(spec.Liveness, 1, 1), tracker(spec.Startup, 1, 1)
@@ -98,7 +98,7 @@ func TestGates(t *testing.T) {
 	unstarted.Started = false
 	live.SetContainer(unstarted, t0)
 	start.SetContainer(running("a"), t0)
-	if live.Open(t0) || start.Open(t0) {
+	if live.MayRun(t0) || start.MayRun(t0) {
 		t.Error("5.2.9: liveness runs before the container has started, or startup runs afterwards")
 	}
 }
@@ -115,10 +115,10 @@ func TestANewInstanceStartsAfresh(t *testing.T) {
 	}
 	tr.Observe(spec.ResultFailure, t0)
 	tr.Observe(spec.ResultFailure, t0)
-	if tr.Open(t0) {
+	if tr.MayRun(t0) {
 		t.Fatal("the probe is not paused")
 	}
-	if !tr.SetContainer(running("c"), t0) || tr.Verdict() != spec.ResultSuccess || !tr.Open(t0) {
+	if !tr.SetContainer(running("c"), t0) || tr.Verdict() != spec.ResultSuccess || !tr.MayRun(t0) {
 		t.Error("5.2.4: the new instance inherited the old one's pause or verdict")
 	}
 }
@@ -142,8 +142,8 @@ func TestAContainerThatHasEndedIsAFailure(t *testing.T) {
 	tr.Observe(spec.ResultSuccess, t0)
 	f := running("a")
 	f.Running = false
-	if !tr.SetContainer(f, t0) || tr.Verdict() != spec.ResultFailure || tr.Open(t0) {
-		t.Errorf("5.2.6: verdict %v, open %v; want failure and closed", tr.Verdict(), tr.Open(t0))
+	if !tr.SetContainer(f, t0) || tr.Verdict() != spec.ResultFailure || tr.MayRun(t0) {
+		t.Errorf("5.2.6: verdict %v, open %v; want failure and closed", tr.Verdict(), tr.MayRun(t0))
 	}
 }
 
@@ -193,24 +193,24 @@ func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 	tr.Observe(f, t0)
 	held := running("a")
 	held.Deferred = true
-	if tr.SetContainer(held, t0) || !tr.Open(t0) || tr.Verdict() != f {
-		t.Fatalf("deferred: open %v, verdict %v; want open and failing", tr.Open(t0), tr.Verdict())
+	if tr.SetContainer(held, t0) || !tr.MayRun(t0) || tr.Verdict() != f {
+		t.Fatalf("deferred: open %v, verdict %v; want open and failing", tr.MayRun(t0), tr.Verdict())
 	}
-	if tr.Observe(f, t0) || !tr.Open(t0) {
+	if tr.Observe(f, t0) || !tr.MayRun(t0) {
 		t.Error("another failure paused the probe")
 	}
 	if !tr.Observe(s, t0) || tr.Verdict() != s {
 		t.Error("a success does not end the failing verdict")
 	}
 	tr.SetContainer(running("a"), t0)
-	if tr.Observe(f, t0) || tr.Verdict() != s || !tr.Observe(f, t0) || tr.Open(t0) {
+	if tr.Observe(f, t0) || tr.Verdict() != s || !tr.Observe(f, t0) || tr.MayRun(t0) {
 		t.Error("a later verdict ignored the threshold or did not pause the probe")
 	}
 	tr.SetContainer(held, t0)
-	if tr.SetContainer(running("a"), t0); tr.Open(t0) || tr.Verdict() != f {
+	if tr.SetContainer(running("a"), t0); tr.MayRun(t0) || tr.Verdict() != f {
 		t.Error("the probe still runs after the deferral has ended")
 	}
-	if tr.SetContainer(running("b"), t0); !tr.Open(t0) || tr.Verdict() != s {
+	if tr.SetContainer(running("b"), t0); !tr.MayRun(t0) || tr.Verdict() != s {
 		t.Error("a new instance does not reset the tracker")
 	}
 }

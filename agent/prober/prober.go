@@ -228,7 +228,7 @@ func (p *Prober) Set(r Target) {
 	}
 	// Run the first attempt as soon as the probe is enabled, instead of up to a period later.
 	if w.tracker.Enabled() && !w.running && !w.queued {
-		now, next := p.clock.of(at), p.clock.of(w.tracker.OpensAt())
+		now, next := p.clock.of(at), p.clock.of(w.tracker.DelayEnd())
 		if r.Deferred {
 			next = max(next, w.periodStart.add(r.Probe.Period))
 		}
@@ -260,7 +260,7 @@ func (p *Prober) Trigger(id spec.ProbeID) {
 	defer p.mu.Unlock()
 	w := p.entries[id]
 	now := time.Now()
-	if w == nil || !w.tracker.Open(now) {
+	if w == nil || !w.tracker.MayRun(now) {
 		return
 	}
 	if w.running {
@@ -382,10 +382,10 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	if w.removed || w.running || !w.queued || lag < 0 {
 		return nil, true // the probe was removed, started or rescheduled after it was queued
 	}
-	if !w.tracker.Open(now) {
+	if !w.tracker.MayRun(now) {
 		w.queued = false
 		if w.tracker.Enabled() {
-			opens := p.clock.of(w.tracker.OpensAt())
+			opens := p.clock.of(w.tracker.DelayEnd())
 			p.queue(w, opens, opens)
 		}
 		return nil, true
