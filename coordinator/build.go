@@ -90,7 +90,7 @@ func (r *run) buildHTTPS() (err error) {
 func (r *run) buildTables() error {
 	r.recorder, r.events = event.New("coordinator", ""), events.New(r.store, r.log)
 	r.probes, r.usage, r.endpoints = probes.New(), usage.New(), endpoints.New(r.cache)
-	r.registry = dispatch.NewRegistry()
+	r.sessions = dispatch.NewSessions()
 	return nil
 }
 
@@ -98,13 +98,13 @@ func (r *run) buildTables() error {
 func (r *run) buildLeader() error {
 	wakeup, isLocal := leader.NewWakeup(), localAddresses()
 	r.restarts = restarts.New(restarts.Config{
-		Cache: r.cache, Events: r.recorder, Wake: r.registry.Wake, Changed: wakeup.Notify, Now: r.now, Log: r.log,
+		Cache: r.cache, Events: r.recorder, Wake: r.sessions.Wake, Changed: wakeup.Notify, Now: r.now, Log: r.log,
 	})
 	cfg := leader.Config{AgentGrace: r.cfg.AgentGrace, LeaseTTL: r.cfg.LeaseTTL, PodCIDR: r.cfg.PodCIDR, Now: r.now}
 	r.leader = leader.New(cfg, leader.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Leases: r.leases, Restored: r.restore, Suffix: podNameSuffix,
 		CheckGuard: askGuard, AskWitnesses: askWitnesses(r.gossip, isLocal), Members: memberStates(r.gossip), Rejoin: r.gossip.Rejoin,
-		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.DeferralReason, StandbyChanged: r.registry.Wake,
+		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.DeferralReason, StandbyChanged: r.sessions.Wake,
 		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
 	})
 	return nil
@@ -112,12 +112,12 @@ func (r *run) buildLeader() error {
 
 // buildSessions builds the gRPC service that agents connect to.
 func (r *run) buildSessions() error {
-	r.sessions = dispatch.New(dispatch.Config{
+	r.dispatch = dispatch.New(dispatch.Config{
 		Owner: r.id, ClusterID: r.authority.ClusterID(), Generation: r.generation, Version: version.Version,
 		PodCIDR: r.cfg.PodCIDR, ServiceCIDR: r.serviceCIDR,
 		GossipKey: r.authority.GossipKey(), GossipSeeds: func() []string { return []string{r.gossip.Address()} },
 	}, dispatch.Deps{
-		Store: r.store, Cache: r.cache, Registry: r.registry, Leases: r.leases, Authority: r.authority, Restored: r.restore,
+		Store: r.store, Cache: r.cache, Sessions: r.sessions, Leases: r.leases, Authority: r.authority, Restored: r.restore,
 		Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints, Events: r.events, Restarts: r.restarts,
 		Delivered: r.leader.Delivered, StandbyImages: r.leader.StandbyImages, Log: r.log,
 	})
@@ -132,13 +132,13 @@ func (r *run) buildAPI() error {
 		Validation: spec.Options{AllowProbeHosts: r.cfg.AllowProbeHosts},
 	}, api.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
-		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
+		Sessions: r.dispatch, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
 		Members: r.gossip.Members, MemberState: r.gossip.State,
 		RestoreWarning: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
 	})
 	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
 		r.api.Register(s)
-		agentv1.RegisterAgentServiceServer(s, r.sessions)
+		agentv1.RegisterAgentServiceServer(s, r.dispatch)
 		healthv1.RegisterHealthServer(s, health.NewServer())
 		reflection.Register(s)
 	})

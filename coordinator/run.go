@@ -100,11 +100,11 @@ type run struct {
 	probes    *probes.Table
 	usage     *usage.Table
 	endpoints *endpoints.Table
-	registry  *dispatch.Registry
+	sessions  *dispatch.Sessions
 
 	restarts *restarts.Table
 	leader   *leader.Leader
-	sessions *dispatch.Dispatch
+	dispatch *dispatch.Dispatch
 	api      *api.API
 	server   *server
 }
@@ -188,13 +188,13 @@ func (r *run) startWorkers() error {
 	}
 	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run)
 	r.spawn(func(ctx context.Context) error { r.api.UpgradeServices(ctx); return nil })
-	r.spawn(r.restarts.Run, r.sessions.Run)
+	r.spawn(r.restarts.Run, r.dispatch.Run)
 
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
 	// These calls fail only if start-up is interrupted. awaitShutdown handles that case.
 	_ = r.endpoints.Wait(r.starting)
-	_ = r.sessions.Wait(r.starting)
+	_ = r.dispatch.Wait(r.starting)
 	indexing.Wait()
 	return nil
 }

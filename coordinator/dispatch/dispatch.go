@@ -90,14 +90,14 @@ type Deps struct {
 	Endpoints *endpoints.Table
 	Events    Events
 	Authority Authority
-	// Registry keeps track of the open sessions. If it is nil, New creates a registry.
-	Registry *Registry
+	// Sessions keeps track of the open sessions. If it is nil, New creates it.
+	Sessions *Sessions
 	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
 	// date. Restored may be nil.
 	Restored *restore.Recovery
 	// Restarts is the restart limiter. It may be nil.
 	Restarts RestartLimiter
-	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Registry.Wake when its result changes.
+	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Sessions.Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
@@ -112,8 +112,8 @@ type Dispatch struct {
 	deps     Deps
 	requests *requestTable
 
-	// Registry.mu also guards the fields from byNode to indexAdvanced.
-	*Registry
+	// Sessions.mu also guards the fields from byNode to indexAdvanced.
+	*Sessions
 	byNode map[string]map[spec.ObjectName]bool // names of the pods that are bound to each node
 	bound  map[spec.ObjectName]string          // node to which each pod is bound
 	names  map[string]spec.ObjectName          // name of each pod, by UID
@@ -133,7 +133,7 @@ type Dispatch struct {
 func New(cfg Config, deps Deps) *Dispatch {
 	return &Dispatch{
 		cfg: cfg, deps: deps, requests: newRequestTable(),
-		Registry:      cmp.Or(deps.Registry, NewRegistry()),
+		Sessions:      cmp.Or(deps.Sessions, NewSessions()),
 		byNode:        map[string]map[spec.ObjectName]bool{},
 		bound:         map[spec.ObjectName]string{},
 		names:         map[string]spec.ObjectName{},
