@@ -106,9 +106,9 @@ func (s *Index) markDirty(p *Pod) {
 	}
 }
 
-// Unsettled returns the pods that may need action from the leader, sorted by name. These pods are unbound, being deleted,
+// PodsToReconcile returns the pods that may need action from the leader, sorted by name. These pods are unbound, being deleted,
 // stopped, or on a node that is being evacuated. The result may also include other pods.
-func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
+func (s *Index) PodsToReconcile(evacuating map[string]string) []*Pod {
 	n := len(s.unsettled)
 	for node := range evacuating {
 		n += len(s.ByNode[node])

@@ -105,7 +105,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			if rapid.Bool().Draw(r, "leave") {
 				evacuating["n1"] = "lost"
 			}
-			unsettled := s.Unsettled(evacuating)
+			unsettled := s.PodsToReconcile(evacuating)
 			if !slices.IsSortedFunc(unsettled, func(a, b *Pod) int { return byName(a.Key(), b.Key()) }) {
 				r.Fatalf("out of order: %+v", values(unsettled))
 			}

@@ -27,7 +27,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 	var candidates []candidate
 	var ending []*fleet.Pod
 	var ends []store.Txn
-	for _, p := range t.index.Unsettled(t.plan.Evacuate) {
+	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
 		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOldBinding(p)...)
