@@ -121,7 +121,7 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 		if err := json.Unmarshal(b, &id); err != nil || id.Instance == "" || id.Session < 0 {
 			return nil, fmt.Errorf("%s is damaged, and session numbers must never be reused: remove the data directory to start over", l.path())
 		}
-		l.moved = cfg.Here.DifferentDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
+		l.moved = cfg.Here.UsesOtherDataDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}
 	if err != nil || l.moved {
 		l.incarnation.Instance = newInstance()

@@ -51,7 +51,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		if st, ok := t.plan.Status[n.Name]; ok {
 			n.Ready = st.Verdict == spec.VerdictReady
 		}
-		n.LastChoice = t.plan.Flapping[n.Name] || t.sealers[n.Name].LastChoice(t.cfg.Now())
+		n.Unreliable = t.plan.Flapping[n.Name] || t.sealers[n.Name].Unreliable(t.cfg.Now())
 	}
 	var chosen []choice
 	var txns []store.Txn

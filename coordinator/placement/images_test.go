@@ -41,7 +41,7 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 		"moving replicas spread over nodes with the image": {
 			[]Node{a, nodeWithImages("b", 1, "o", "app"), nodeWithImages("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
 		"policy Never takes a last choice": {
-			[]Node{a, with(withImage, func(n *Node) { n.LastChoice = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
+			[]Node{a, with(withImage, func(n *Node) { n.Unreliable = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
 		"a full disk is the last choice for a pull": {[]Node{with(a, noSpaceFor("big")), nodeWithImages("b", 9, "")}, Pod{Images: app}, "b a"},
 		"a full disk runs cached images":            {[]Node{a, with(withImage, noSpaceFor("big"))}, Pod{Images: app}, "b"},
 		"a full disk runs host commands":            {[]Node{with(a, noSpaceFor("big")), withImage}, Pod{}, "a b"},

@@ -99,7 +99,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		"PreferNoSchedule is avoided":    {nodes: []Node{tainted("a", preferNoSchedule), ready("b")}, node: "b"},
 		"PreferNoSchedule as a fallback": {nodes: []Node{tainted("a", preferNoSchedule), tainted("b", gpu)}, node: "a"},
 		"a tainted node ranks above a last choice": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), tainted("b", preferNoSchedule)}, node: "b",
+			nodes: []Node{with(ready("a"), func(n *Node) { n.Unreliable = true }), tainted("b", preferNoSchedule)}, node: "b",
 		},
 		"two taints against one": {
 			nodes: []Node{tainted("a", preferNoSchedule, spec.Taint{Key: "x", Effect: spec.PreferNoSchedule}), tainted("b", preferNoSchedule)},
@@ -611,7 +611,7 @@ func drawInterPod(t *rapid.T, eases bool) ([]Node, []Pod) {
 		n := Node{
 			Name: name, Labels: map[string]string{host: name}, Ready: rapid.IntRange(0, 6).Draw(t, "ready") > 0,
 			Cordoned: rapid.IntRange(0, 6).Draw(t, "cordoned") == 0,
-			Taints:   taints.Draw(t, "taints"), MaxPods: rapid.IntRange(0, 12).Draw(t, "max"), LastChoice: rapid.IntRange(0, 4).Draw(t, "last") == 0,
+			Taints:   taints.Draw(t, "taints"), MaxPods: rapid.IntRange(0, 12).Draw(t, "max"), Unreliable: rapid.IntRange(0, 4).Draw(t, "last") == 0,
 		}
 		if rapid.IntRange(0, 4).Draw(t, "zoned") > 0 {
 			n.Labels[zone] = fmt.Sprint(rapid.IntRange(0, 2).Draw(t, "zone"))

@@ -46,9 +46,9 @@ type Node struct {
 	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint
-	// LastChoice is true if the node was recently unreliable: it failed repeatedly, or its lease was sealed repeatedly. Such a
+	// Unreliable is true if the node was recently unreliable: it failed repeatedly, or its lease was sealed repeatedly. Such a
 	// node gets a pod only if no other node fits.
-	LastChoice bool
+	Unreliable bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
 	// NoImages explains why the node cannot run containers from images. It is empty if the node can. It is also empty if images

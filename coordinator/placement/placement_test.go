@@ -172,13 +172,13 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 		},
 		"the last choice only when nothing else fits": {
 			nodes: []Node{
-				with(ready("a"), func(n *Node) { n.LastChoice = true }),
+				with(ready("a"), func(n *Node) { n.Unreliable = true }),
 				with(ready("b"), func(n *Node) { n.Bound = []Bound{{Owner: "o"}, {Owner: "o"}} }),
 			},
 			pod: func(p *Pod) { p.Owner = "o" }, node: "b",
 		},
 		"the last choice when nothing else fits": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.LastChoice = true }), with(ready("b"), func(n *Node) { n.Ready = false })},
+			nodes: []Node{with(ready("a"), func(n *Node) { n.Unreliable = true }), with(ready("b"), func(n *Node) { n.Ready = false })},
 			node:  "a",
 		},
 		"the excluded node is skipped": {
@@ -335,7 +335,7 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 	for i := range nodes {
 		nodes[i] = Node{
 			Name: fmt.Sprint("n", i), Ready: rapid.IntRange(0, 5).Draw(t, "ready") > 0, Cordoned: rapid.IntRange(0, 5).Draw(t, "cordoned") == 0,
-			MaxPods: rapid.IntRange(0, 30).Draw(t, "max pods"), LastChoice: rapid.IntRange(0, 3).Draw(t, "last") == 0,
+			MaxPods: rapid.IntRange(0, 30).Draw(t, "max pods"), Unreliable: rapid.IntRange(0, 3).Draw(t, "last") == 0,
 			LacksNetwork: rapid.IntRange(0, 4).Draw(t, "lacks network") == 0,
 			Lacks:        Need(rapid.Uint8Max(15).Draw(t, "lacks")) & Need(rapid.Uint8Max(15).Draw(t, "and")),
 			HostPaths:    paths.Draw(t, "host paths"), Labels: labels.Draw(t, "labels"), Allocatable: amounts(1000),

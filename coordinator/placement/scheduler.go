@@ -24,7 +24,7 @@ type scheduler struct {
 	images   imageIndex
 	// anySoftTaint is true if any node has a PreferNoSchedule taint.
 	anySoftTaint bool
-	// anyLastChoice is true if any node has LastChoice set.
+	// anyLastChoice is true if any node has Unreliable set.
 	anyLastChoice bool
 	interPodState
 }
@@ -72,7 +72,7 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	all := make([]node, len(nodes))
 	for i := range nodes {
 		n := &all[i]
-		n.Node, n.free, n.maxPods, n.lastChoice = nodes[i], nodes[i].Allocatable, int32(min(nodes[i].MaxPods, math.MaxInt32)), nodes[i].LastChoice
+		n.Node, n.free, n.maxPods, n.lastChoice = nodes[i], nodes[i].Allocatable, int32(min(nodes[i].MaxPods, math.MaxInt32)), nodes[i].Unreliable
 		for j := range n.Bound {
 			b := &n.Bound[j]
 			n.addPod(b.Requests, f.owner(b.Owner), b.HostPorts)

@@ -143,7 +143,7 @@ func TestOnlyAnOpenLeaseIsSealed(t *testing.T) {
 				t.Errorf("%q has expired", st)
 			}
 		}
-		if s.LastChoice(2 * time.Second) {
+		if s.Unreliable(2 * time.Second) {
 			t.Errorf("%q, not quarantined, is the last choice", st)
 		}
 	}
@@ -237,8 +237,8 @@ func TestQuarantinedNodeStaysLastChoiceAfterItRejoins(t *testing.T) {
 	s.Observe(100*time.Second, Record{State: Sealed, Quarantined: true, Remaining: 4 * time.Second}, 1)
 	s.Observe(110*time.Second, Record{State: Open}, 2)
 	for now, want := range map[time.Duration]bool{110 * time.Second: true, 163 * time.Second: true, 164 * time.Second: false} {
-		if got := s.LastChoice(now); got != want {
-			t.Errorf("LastChoice(%v) = %v, want %v", now, got, want)
+		if got := s.Unreliable(now); got != want {
+			t.Errorf("Unreliable(%v) = %v, want %v", now, got, want)
 		}
 	}
 }

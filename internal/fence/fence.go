@@ -88,11 +88,11 @@ type Incarnation struct {
 // Same reports whether l and m have the same data directory and the same boot ID. If so, a restarted agent knows about all pods
 // that it started earlier.
 func (l Incarnation) Same(m Incarnation) bool {
-	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
+	return l.Instance == m.Instance && l.Boot == m.Boot && !l.UsesOtherDataDir(m)
 }
 
-// DifferentDir reports whether l and m are known to use different data directories, such as an original and its copy.
-func (l Incarnation) DifferentDir(m Incarnation) bool {
+// UsesOtherDataDir reports whether l and m are known to use different data directories, such as an original and its copy.
+func (l Incarnation) UsesOtherDataDir(m Incarnation) bool {
 	a, b := l.Machine, m.Machine
 	if l.Boot == m.Boot {
 		a, b = l.Directory, m.Directory

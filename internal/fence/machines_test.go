@@ -353,7 +353,7 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	if _, ok := s.Expired(now); !ok {
 		t.Error("the node's pods can't move")
 	}
-	if !s.LastChoice(now) {
+	if !s.Unreliable(now) {
 		t.Error("the node is not the last choice for placement")
 	}
 	// A node that has reopened its sealed lease twice is not quarantined if that was more than QuarantineWindow ago.

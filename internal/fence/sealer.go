@@ -73,6 +73,6 @@ func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 	return s.seen + s.rec.Remaining - now, true
 }
 
-// LastChoice reports whether the scheduler should prefer other nodes, because this node's lease was recently sealed several
+// Unreliable reports whether the scheduler should prefer other nodes, because this node's lease was recently sealed several
 // times. See QuarantineWindow.
-func (s *Sealer) LastChoice(now time.Duration) bool { return now < s.avoidUntil }
+func (s *Sealer) Unreliable(now time.Duration) bool { return now < s.avoidUntil }
