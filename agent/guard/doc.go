@@ -1,10 +1,12 @@
 // Package guard implements the guard, a small process on each node that outlives the agent. Other machines query it to
-// distinguish a dead agent from a dead machine. It also owns the fence page, the shared memory through which the agent passes
-// lease deadlines to supervisors. The kernel can enforce such a deadline only for a pod with a PID namespace. For other pods, the
-// guard kills the processes. This is called the "best-effort" fence.
+// distinguish a dead agent from a dead machine.
 //
-// The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small. The agent starts
-// and monitors the guard through [Client] (client.go).
+// The guard also helps with the fence, which kills single-instance pods before their node's lease expires. It owns the fence page:
+// shared memory through which the agent passes lease deadlines to supervisors. The kernel can enforce a deadline only for a pod
+// with a PID namespace. For other pods, the guard kills the processes. This is called the "best-effort" fence.
+//
+// The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small.
+// [RunSupervisorBinary] is that binary's entry point. The agent starts and monitors the guard through [Client] (client.go).
 //
 // The guard needs no privileges. With DATA as the agent's data directory, it:
 //

@@ -1,6 +1,8 @@
 // Package probe executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/probes.md.
 // agent/prober schedules the attempts, and agent/health applies the thresholds.
 //
+// [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
+//
 // TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
 // the same results as the standard path (probe.go, http.go) with less CPU.
 package probe

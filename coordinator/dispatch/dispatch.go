@@ -4,6 +4,9 @@
 //
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
 // requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server.
+//
+// [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
+// in both directions. Join and RotateCertificate give agents their certificates.
 package dispatch
 
 import (

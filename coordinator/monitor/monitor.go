@@ -1,4 +1,5 @@
-// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes.
+// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes. It does not detect
+// failures; package failover does that.
 //
 // [Register] adds metrics about nodes, pods and Deployments. The metrics are computed from the store's cache on each scrape.
 // Healthy pods appear only in totals, so the number of series depends on the number of nodes and Deployments. [Agents] lists the
