@@ -68,7 +68,8 @@ func (f *fleet) tick(d time.Duration) Plan {
 		}
 	}
 	f.plan = f.Decide(Input{
-		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free,
+		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace,
+		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free,
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)

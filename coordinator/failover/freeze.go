@@ -66,7 +66,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	case massLoss && !confirmed:
 		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
 	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
-		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
+		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed",
+			in.reachable, in.machines)
 	}
 	if t.freezeReason != "" {
 		t.lostAtFreeze, t.readyAtFreeze = recent, recentlyReady
