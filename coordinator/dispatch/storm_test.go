@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -47,7 +48,7 @@ func BenchmarkStorm(b *testing.B) {
 	running.Go(func() { _ = cache.Run(ctx) })
 	<-cache.Ready()
 	leases := leaseRecords{}
-	d := New(Config{}, Deps{Store: kv, Cache: cache, Leases: leases, Log: log})
+	d := New(Config{}, Deps{Store: kv, Cache: cache, Leases: leases, Probes: probes.New(), Log: log})
 	defer func() {
 		cancel()
 		running.Wait()
