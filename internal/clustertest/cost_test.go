@@ -238,7 +238,7 @@ func testCheapPods(t *testing.T, c *Cluster) {
 		time.Sleep(5 * time.Second)
 	}
 	supervisors, inits := own("pod"), own("init")
-	if len(supervisors) != pods || len(inits) != 2*pods {
+	if len(supervisors) != pods || len(inits) != pods {
 		t.Fatalf("%d supervisors and %d inits of %d pods", len(supervisors), len(inits), pods)
 	}
 	agents := cpuTime(t, agent) - before - time.Duration(float64(idle)*time.Since(begun).Seconds())
