@@ -51,7 +51,7 @@ var mutants = []mutant{
 	{"5.1.5", proberGo, `if r := recover(); r != nil {`, `if r := any(nil); r != nil {`},
 	{"5.2.4", healthGo, `t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false`, `t.last, t.consecutive = spec.ResultUnknown, 0`},
 	{"5.2.5", healthGo, `if t.paused || !t.container.Running`, `if !t.container.Running`},
-	{"5.2.6", healthGo, `if f.Instance != "" && !f.Running && !t.paused {`, `if false {`},
+	{"5.2.6", healthGo, `if c.Instance != "" && !c.Running && !t.paused {`, `if false {`},
 	{"5.2.8", healthGo, `now.Sub(t.container.StartedAt) >= t.delay`, `now.Sub(t.container.StartedAt) >= 0`},
 	{"5.2.9", healthGo, `return t.container.Started != (t.kind == spec.Startup)`, `return true`},
 	{"5.2.12", healthGo, `if t.consecutive < threshold {`, `if t.consecutive+1 < threshold {`},
@@ -96,7 +96,7 @@ var mutants = []mutant{
 	{"10.1", machineGo, `(w.stopping() && kind != spec.Readiness)`, `(w.stopping() && kind == spec.Startup)`},
 	{"10.4", initGo, `slices.Backward(w.Pod.Spec.AllContainers())`, `slices.All(w.Pod.Spec.AllContainers())`},
 	// Agent restarts.
-	{"11.2", healthGo, `if f.Instance != "" && !f.Adopted {`, `if f.Instance != "" {`},
+	{"11.2", healthGo, `if c.Instance != "" && !c.Adopted {`, `if c.Instance != "" {`},
 	{"11.3", machineGo, `return c.restored.ID == c.Instance.ID && c.restored.Ready`, `return false`},
 	// Events and metrics.
 	{"12", machineGo, `why += ", will be restarted"`, `why += ", to be restarted"`},
