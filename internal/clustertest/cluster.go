@@ -475,7 +475,11 @@ func (c *Cluster) dump() {
 	out, err := c.Try("get", "pods,nodes", "-o", "wide")
 	c.t.Logf("pods and nodes: %s %v", out, err)
 	for _, p := range c.procs {
-		c.t.Logf("%s (pid %d):\n%s", p.Name, p.Pid(), tail(p.Log))
+		state := "running"
+		if p.exited() {
+			state = p.cmd.ProcessState.String()
+		}
+		c.t.Logf("%s (pid %d, %s):\n%s", p.Name, p.Pid(), state, tail(p.Log))
 	}
 }
 
