@@ -39,7 +39,10 @@ func withMeter(t *testing.T, f func(t *testing.T, m *Meter, r *containertest.Fak
 		m := New(Config{Node: "node-1", Machine: at(1.5, 1<<30), Self: at(0.02, 40<<20)}, r, slog.New(slog.DiscardHandler))
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
-		go func() { done <- m.Run(ctx) }()
+		go func() {
+			synctest.Wait() // let f start its containers before the first measurement
+			done <- m.Run(ctx)
+		}()
 		f(t, m, r)
 		cancel()
 		if err := <-done; err != nil {
