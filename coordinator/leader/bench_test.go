@@ -62,6 +62,7 @@ func BenchmarkPass(b *testing.B) {
 	l := New(Config{AgentGrace: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/16"), Now: w.now}, Deps{
 		Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 		Members: func() map[string]string { return nil }, Suffix: func() string { n++; return strconv.Itoa(n) },
+		IsLocal: func(string) bool { return false },
 	})
 	l.leading = true
 	t := l.newTerm(ctx)
