@@ -23,7 +23,7 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 		return err
 	}
 	cfg := hostgw.Config{
-		ID: a.lease.Incarnation().Instance, Node: identity.CAHash(a.cert.creds.CA) + "/" + a.cfg.Node, Path: a.path("network"),
+		ID: a.lease.Incarnation().DataDirID, Node: identity.CAHash(a.cert.creds.CA) + "/" + a.cfg.Node, Path: a.path("network"),
 		Address: a.address.IP(), Problem: a.reportNetwork,
 	}
 	if routed {

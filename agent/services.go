@@ -106,8 +106,8 @@ var ErrNoIdentity = errors.New("no agent's identity in the data directory")
 // directory. It fails if the agent is still running.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
-	instance, instanceErr := lease.Instance(dataDir)
-	if err := cmp.Or(err, instanceErr); err != nil {
+	id, idErr := lease.DataDirID(dataDir)
+	if err := cmp.Or(err, idErr); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoIdentity, err)
 	}
 	if pid, _ := datadir.Holder(dataDir); pid != 0 {
@@ -116,6 +116,6 @@ func CleanNetwork(dataDir string) error {
 	if !hostgw.Permitted() {
 		return nil // an unprivileged agent creates no links, routes or rules
 	}
-	podNet := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
+	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))
 }

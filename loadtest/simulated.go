@@ -127,14 +127,14 @@ func newSimulatedAgent(
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
 		Runtimes:  []string{"process"},
-		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
+		Isolation: "full", Images: "ignore", BootID: node, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: testLabel},
 	}
 	if admitted {
 		a.capacity = a.maxPods
 	}
 	a.session = session.New(session.Config{
-		Node: node, Incarnation: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
+		Node: node, Incarnation: fence.Incarnation{DataDirID: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			info.MaxPods = a.capacity

@@ -54,7 +54,7 @@ type Page interface {
 type Config struct {
 	// Dir is an existing directory in which the session number is stored.
 	Dir string
-	// Here identifies the machine's current boot and the location of the data directory. Here.Instance is ignored.
+	// Here identifies the machine's current boot and the location of the data directory. Here.DataDirID is ignored.
 	Here fence.Incarnation
 	// Page returns the shared memory with the lease deadlines. A new guard replaces this memory, but only if no supervisor is running.
 	Page func() Page
@@ -86,7 +86,7 @@ type Lease struct {
 // sessionRecord is the content of sessionFile. It stores the last session number and the location of the data directory during
 // that session. Older agent versions did not store the location.
 type sessionRecord struct {
-	Instance  string `json:"instance"`
+	DataDirID string `json:"instance"`
 	Session   int64  `json:"session"`
 	Boot      string `json:"boot,omitempty"`
 	Directory string `json:"directory,omitempty"`
@@ -97,20 +97,20 @@ const sessionFile = "session.json"
 
 func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, sessionFile) }
 
-// Instance reads the ID that identifies an agent's data directory.
-func Instance(dir string) (string, error) {
+// DataDirID reads the ID that identifies an agent's data directory.
+func DataDirID(dir string) (string, error) {
 	var id sessionRecord
 	b, err := os.ReadFile(filepath.Join(dir, sessionFile))
 	if err == nil {
 		err = json.Unmarshal(b, &id)
 	}
-	return id.Instance, err
+	return id.DataDirID, err
 }
 
-// New returns a Lease. It reads the agent's instance ID and last session number from the data directory. If the directory is new,
-// copied or moved, it calls newInstance to generate an ID. A copied directory needs its own ID, because the original agent may
+// New returns a Lease. It reads the data directory's ID and the last session number. If the directory is new,
+// copied or moved, it calls newID to generate an ID. A copied directory needs its own ID, because the original agent may
 // still be running.
-func New(cfg Config, newInstance func() string) (*Lease, error) {
+func New(cfg Config, newID func() string) (*Lease, error) {
 	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -118,22 +118,22 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 	}
 	var id sessionRecord
 	if err == nil {
-		if err := json.Unmarshal(b, &id); err != nil || id.Instance == "" || id.Session < 0 {
+		if err := json.Unmarshal(b, &id); err != nil || id.DataDirID == "" || id.Session < 0 {
 			return nil, fmt.Errorf("%s is damaged, and session numbers must never be reused: remove the data directory to start over", l.path())
 		}
 		l.moved = cfg.Here.UsesOtherDataDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}
 	if err != nil || l.moved {
-		l.incarnation.Instance = newInstance()
+		l.incarnation.DataDirID = newID()
 		// Start at a random number, so that two agents with the same node name do not use the same session numbers.
 		l.session = rand.Int64N(1 << 40)
 		return l, l.save(l.session)
 	}
-	l.incarnation.Instance, l.session = id.Instance, id.Session
+	l.incarnation.DataDirID, l.session = id.DataDirID, id.Session
 	return l, nil
 }
 
-// Incarnation returns the agent's instance ID, boot ID and data directory location.
+// Incarnation returns the ID and location of the data directory, and the machine's boot ID.
 func (l *Lease) Incarnation() fence.Incarnation { return l.incarnation }
 
 // Moved reports whether the data directory was copied or moved since its last use.
@@ -142,7 +142,7 @@ func (l *Lease) Moved() bool { return l.moved }
 // save writes sessionFile atomically and durably. It works on a full disk, because it reuses the space of an earlier copy of the file.
 func (l *Lease) save(session int64) error {
 	b, err := json.Marshal(sessionRecord{
-		Instance: l.incarnation.Instance, Session: session,
+		DataDirID: l.incarnation.DataDirID, Session: session,
 		Boot: l.incarnation.Boot, Directory: l.incarnation.Directory, Machine: l.incarnation.Machine,
 	})
 	if err != nil {

@@ -91,7 +91,7 @@ func (b *fixture) slot(x fence.Binding) int {
 
 var web, db = fence.Binding{UID: "web", Epoch: 7}, fence.Binding{UID: "db", Epoch: 9}
 
-func TestSessionNumbersRiseAcrossRestartsAndTheInstanceStays(t *testing.T) {
+func TestSessionNumbersRiseAcrossRestartsAndTheDataDirIDStays(t *testing.T) {
 	b := newFixture(t)
 	last := int64(0)
 	for range 3 {
@@ -103,13 +103,13 @@ func TestSessionNumbersRiseAcrossRestartsAndTheInstanceStays(t *testing.T) {
 			last = n
 		}
 		b.restart()
-		if b.Incarnation().Instance != "made" {
-			t.Fatalf("instance %q", b.Incarnation().Instance)
+		if b.Incarnation().DataDirID != "made" {
+			t.Fatalf("data directory ID %q", b.Incarnation().DataDirID)
 		}
 	}
 }
 
-func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
+func TestDataDirIDChangesAfterCopyButNotAfterReboot(t *testing.T) {
 	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
@@ -138,7 +138,7 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 				t.Fatal(err)
 			}
 			next := startAgent(c.now, "second")
-			if moved := next.Incarnation().Instance == "second"; moved != c.moved || next.Moved() != c.moved {
+			if moved := next.Incarnation().DataDirID == "second"; moved != c.moved || next.Moved() != c.moved {
 				t.Errorf("instance %+v, moved %v", next.Incarnation(), next.Moved())
 			}
 			if m, err := next.Hello(); err != nil || (m == n+1) == c.moved {

@@ -251,7 +251,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	info, self := s.cfg.NodeInfo(), s.cfg.Incarnation
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
-		Node: s.cfg.Node, Session: number, Instance: self.Instance, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
+		Node: s.cfg.Node, Session: number, Instance: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
 		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&info), Generation: s.generation, SaysHoldings: true,
 	}
 	o := &connection{

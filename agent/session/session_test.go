@@ -257,7 +257,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		agentv1.RegisterAgentServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
 		w.s = New(Config{
-			Node: "node-1", Incarnation: fence.Incarnation{Instance: "i", Boot: "b"}, Version: "1.2.3",
+			Node: "node-1", Incarnation: fence.Incarnation{DataDirID: "i", Boot: "b"}, Version: "1.2.3",
 			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
 			Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),

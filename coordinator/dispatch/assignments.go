@@ -64,7 +64,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		a := assignment(p, is.handle)
 		// Some pods must not run a second time. Their stored status can miss a start if the agent lost its data directory, or if
 		// the store was restored from a snapshot. In these cases, assume that the pod has started.
-		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
+		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)
 		}
@@ -153,7 +153,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	var pods []fleet.Pod
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
+			if p.RunsOnce() && p.Orphaned(s.dataDirID) && !p.Deleting() {
 				// This pod must not run twice, and a previous agent with a different data directory may have started it. Skip the
 				// pod, so that the current agent neither starts it nor reports it as finished.
 				continue

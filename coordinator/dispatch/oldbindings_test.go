@@ -15,7 +15,7 @@ func TestOldBindingEndsWithAgentReport(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "db"}
 	old := func(epoch int64, instance string) store.Key {
 		k := store.OldBindingKey(name, epoch)
-		w.put(k, &spec.Binding{UID: "uid-db", Node: "node-1", Class: spec.Fast, Instance: instance})
+		w.put(k, &spec.Binding{UID: "uid-db", Node: "node-1", Class: spec.Fast, DataDirID: instance})
 		return k
 	}
 	unnamed, running, another := old(1, "i"), old(2, "i"), old(3, "previous machine")
@@ -77,7 +77,7 @@ func TestAssignmentReportsThatANeverPodMayHaveStarted(t *testing.T) {
 			w.d.cfg.Generation = c.generation
 			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "job", UID: "u"}, Spec: spec.PodSpec{RestartPolicy: spec.RestartNever}}
 			w.put(store.PodKey(p.Key()), p)
-			epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "u", Node: "node-1", Class: c.class, Instance: c.instance})
+			epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "u", Node: "node-1", Class: c.class, DataDirID: c.instance})
 			status := spec.PodStatus{Phase: spec.PhasePending, InitContainers: []spec.ContainerStatus{{Name: "c", ID: c.id}}}
 			w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: "u", Epoch: epoch, Status: status})
 			got := w.connect(1).open().GetAssignments()

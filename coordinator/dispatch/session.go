@@ -59,8 +59,8 @@ type connectStream = agentv1.AgentService_ConnectServer
 type session struct {
 	node   string
 	number int64
-	// instance identifies the agent's data directory.
-	instance string
+	// dataDirID identifies the agent's data directory.
+	dataDirID string
 	// remote is the agent's address. All other streams of the session must come from the same connection.
 	remote string
 	ctx    context.Context
@@ -135,7 +135,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	opened, err := d.deps.Leases.Open(ctx, lease.Hello{
 		Node: hello.GetNode(),
 		Hello: fence.Hello{Session: hello.GetSession(), Incarnation: fence.Incarnation{
-			Instance: hello.GetInstance(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
+			DataDirID: hello.GetInstance(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
 		}},
 	})
 	if err != nil {
@@ -143,7 +143,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return fmt.Errorf("open session of node %s: %w", hello.GetNode(), err)
 	}
 	s := &session{
-		node: hello.GetNode(), number: hello.GetSession(), instance: hello.GetInstance(), remote: remote(ctx),
+		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetInstance(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
 		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},

@@ -73,7 +73,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		}
 		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
 		if facts, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
-			one.infoRevision, one.instance = revision, facts.Instance
+			one.infoRevision, one.dataDirID = revision, facts.DataDirID
 		}
 		chosen, txns = append(chosen, one), append(txns, one.txn())
 	}
@@ -117,9 +117,9 @@ type choice struct {
 	to string
 	// infoRevision is the revision of the chosen node's NodeInfo record.
 	infoRevision int64
-	// instance is the ID of the agent's data directory on the chosen node.
-	instance string
-	move     *failover.Move
+	// dataDirID is the ID of the agent's data directory on the chosen node.
+	dataDirID string
+	move      *failover.Move
 }
 
 // txn returns the transaction that writes the new binding. The transaction fails if the pod, its old binding or the new node's
@@ -127,7 +127,7 @@ type choice struct {
 // is still sealed.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
-	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
+	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, DataDirID: c.dataDirID}
 	if p.Owner != nil {
 		b.Owner = p.Owner.UID
 	}

@@ -224,7 +224,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 					rt.Fatal(err)
 				}
 			case 2, 3:
-				f := &spec.NodeInfo{Network: spec.NetworkHostGW, Instance: fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "instance"))}
+				f := &spec.NodeInfo{Network: spec.NetworkHostGW, DataDirID: fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "instance"))}
 				if err := commit(store.Txn{Then: []store.Write{{Key: infoKey(node), Value: f}}}); err != nil {
 					rt.Fatal(err)
 				}

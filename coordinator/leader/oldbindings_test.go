@@ -182,9 +182,9 @@ func TestFencedDeploymentWaitsForItsOldBindings(t *testing.T) {
 func TestReplacementMachineCannotEndEarlierBindings(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
-		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "first"})
+		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "first"})
 		w.pod("db", spec.Fast)
-		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "second"})
+		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "second"})
 		w.edit("db", spec.Fenced)
 		w.reportReady("db", true)
 		if p := w.getPod("db"); p.Binding != nil {

@@ -136,7 +136,7 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 	return fence.Record{
 		State: fence.State(l.State), Grantor: l.Grantor, Session: l.Session,
-		Incarnation: fence.Incarnation{Instance: l.Instance, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine},
+		Incarnation: fence.Incarnation{DataDirID: l.DataDirID, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine},
 		TTL:         l.TTL, Remaining: l.Remaining, Quarantined: l.Quarantined,
 	}
 }
@@ -146,7 +146,7 @@ func Record(l *spec.NodeLease) fence.Record {
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
-		Instance: r.Instance, Boot: r.Boot, Directory: r.Directory, Machine: r.Machine,
+		DataDirID: r.DataDirID, Boot: r.Boot, Directory: r.Directory, Machine: r.Machine,
 		TTL: r.TTL, Remaining: r.Remaining, Quarantined: r.Quarantined,
 	}
 }

@@ -91,7 +91,9 @@ func (b *bench) restart() {
 	synctest.Wait()
 }
 
-func hello(session int64) Hello { return helloOf(session, fence.Incarnation{Instance: "i", Boot: "b"}) }
+func hello(session int64) Hello {
+	return helloOf(session, fence.Incarnation{DataDirID: "i", Boot: "b"})
+}
 
 func helloOf(session int64, life fence.Incarnation) Hello {
 	return Hello{"n1", fence.Hello{Session: session, Incarnation: life}}
@@ -143,7 +145,7 @@ func TestAnOpenedSessionIsStoredAndAcknowledged(t *testing.T) {
 	bubble(t, func(b *bench) {
 		o := b.open(hello(1))
 		l, revision := b.stored()
-		want := spec.NodeLease{State: spec.LeaseOpen, Grantor: "B", Session: 1, Instance: "i", Boot: "b", TTL: ttl}
+		want := spec.NodeLease{State: spec.LeaseOpen, Grantor: "B", Session: 1, DataDirID: "i", Boot: "b", TTL: ttl}
 		if *l != want || o.Revision != revision || o.TTL != ttl || o.RenewEvery != time.Second {
 			t.Errorf("stored %+v at %d, opened %+v", l, revision, o)
 		}
@@ -164,8 +166,8 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 			want error
 		}{
 			{hello(3), ErrSessionStale},
-			{helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"}), ErrNodeNameTaken},
-			{helloOf(4, fence.Incarnation{Instance: "i", Boot: "rebooted"}), ErrNodeNameTaken},
+			{helloOf(1, fence.Incarnation{DataDirID: "other", Boot: "b"}), ErrNodeNameTaken},
+			{helloOf(4, fence.Incarnation{DataDirID: "i", Boot: "rebooted"}), ErrNodeNameTaken},
 		} {
 			if _, err := b.Open(b.ctx, c.h); !errors.Is(err, c.want) {
 				t.Errorf("%+v: %v, want %v", c.h, err, c.want)
@@ -175,7 +177,7 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 			t.Errorf("an older session renewed: %v", err)
 		}
 		time.Sleep(ttl + fence.Margin(ttl))
-		b.open(helloOf(4, fence.Incarnation{Instance: "i", Boot: "rebooted"}))
+		b.open(helloOf(4, fence.Incarnation{DataDirID: "i", Boot: "rebooted"}))
 	})
 }
 
@@ -325,7 +327,7 @@ func TestExtensionSurvivesRestartAndEndsWhenNoDeadlineNeedsIt(t *testing.T) {
 			t.Fatalf("%d leases extended, acknowledged with %v", n, last)
 		}
 		b.restart()
-		if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
+		if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{DataDirID: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
 			t.Errorf("another instance during the extension: %v", err)
 		}
 		if o := b.open(hello(2)); o.TTL != fence.ShutdownTTL {
@@ -459,7 +461,7 @@ func TestActivity(t *testing.T) {
 func TestMultiCoordinatorLeaseIsRejected(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1"), Value: &spec.NodeLease{
-			State: spec.LeaseOpen, Grantor: "x", Session: 1, Instance: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
+			State: spec.LeaseOpen, Grantor: "x", Session: 1, DataDirID: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
 		}}}}); err != nil {
 			t.Fatal(err)
 		}
@@ -498,7 +500,7 @@ func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 				}
 				b.store.fail = append(b.store.fail, count)
 				write(b)
-				if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
+				if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{DataDirID: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
 					t.Errorf("another instance: %v", err)
 				}
 				if l, _ := b.stored(); l.State != spec.LeaseOpen || tries > 2 {

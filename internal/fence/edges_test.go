@@ -16,7 +16,7 @@ func TestExtendNeverShortensTTL(t *testing.T) {
 }
 
 func TestSealWaitsForInheritedExtension(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"},
 		TTL: ShutdownTTL}, 5, time.Second, time.Second)
 	rec, err := o.Admit(2*time.Second, newHello(2, "i", "b"))
 	if err != nil || rec.TTL != ShutdownTTL || !o.Opened(2*time.Second, rec, 6) {
@@ -33,10 +33,10 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 // A new coordinator writes a node's lease, but the store's response is lost. So this coordinator acknowledges no renewal. The
 // lease must not expire early, because a renewal acknowledged by the previous coordinator may still be valid.
 func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"},
 		TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	o.Observe(101*time.Second, Record{
-		State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10,
+		State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{DataDirID: "i", Boot: "b"}, TTL: t10,
 	}, 6)
 	if o.Expired(112*time.Second - 1) {
 		t.Error("expired while the previous coordinator's grant may still be valid")
@@ -57,7 +57,7 @@ func TestAckNeverExceedsStoredTTL(t *testing.T) {
 }
 
 func TestInheritedLeaseExpiresByStoredTTL(t *testing.T) {
-	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"},
 		TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	if o.Expired(112*time.Second-1) || !o.Expired(112*time.Second) {
 		t.Error("the wait does not match the stored lease")
@@ -150,7 +150,7 @@ func TestOnlyAnOpenLeaseIsSealed(t *testing.T) {
 }
 
 func TestQuarantineLastsUntilPodsCanMove(t *testing.T) {
-	o := NewGrantor("run2", t10, Record{State: Sealed, Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"},
+	o := NewGrantor("run2", t10, Record{State: Sealed, Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"},
 		TTL: t10, Remaining: 8 * time.Second, Quarantined: true}, 5, 0, 100*time.Second)
 	var s Sealer
 	rec, revision := o.Record()

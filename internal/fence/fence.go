@@ -73,8 +73,8 @@ const (
 
 // Incarnation identifies an agent's data directory during one boot of its machine.
 type Incarnation struct {
-	// Instance is the ID generated when the data directory was created. A copy of the directory may have the same ID.
-	Instance string
+	// DataDirID is the ID generated when the data directory was created. A copy of the directory may have the same ID.
+	DataDirID string
 	// Boot is the kernel's boot ID.
 	Boot string
 	// Directory is an ID that differs between the data directory and any copy of it. It is valid only until the machine reboots,
@@ -88,7 +88,7 @@ type Incarnation struct {
 // Same reports whether l and m have the same data directory and the same boot ID. If so, a restarted agent knows about all pods
 // that it started earlier.
 func (l Incarnation) Same(m Incarnation) bool {
-	return l.Instance == m.Instance && l.Boot == m.Boot && !l.UsesOtherDataDir(m)
+	return l.DataDirID == m.DataDirID && l.Boot == m.Boot && !l.UsesOtherDataDir(m)
 }
 
 // UsesOtherDataDir reports whether l and m are known to use different data directories, such as an original and its copy.
@@ -103,7 +103,7 @@ func (l Incarnation) UsesOtherDataDir(m Incarnation) bool {
 // EndedBy reports whether the machine has certainly rebooted between l and the newer m. A reboot kills all pods. The result is
 // true if l and m have the same data directory and machine, but different boot IDs.
 func (l Incarnation) EndedBy(m Incarnation) bool {
-	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
+	return l.DataDirID == m.DataDirID && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
 
 // Record is the stored form of a node's lease.

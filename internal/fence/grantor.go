@@ -100,7 +100,7 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		return Record{}, ErrQuarantined
 	case !same && now < g.expiry() && !g.rebooted(now, h.Incarnation):
 		return Record{}, ErrNameTaken
-	case g.rec.Instance == h.Instance && h.Session <= g.rec.Session:
+	case g.rec.DataDirID == h.DataDirID && h.Session <= g.rec.Session:
 		return Record{}, ErrStale
 	}
 	next := Record{State: Open, Grantor: g.self, Session: h.Session, Incarnation: h.Incarnation, TTL: g.ttl}

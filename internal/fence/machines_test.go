@@ -14,7 +14,7 @@ var webHello = newHello(1, "i", "b")
 
 // newHello returns a Hello with an empty Directory and Machine.
 func newHello(session int64, instance, boot string) Hello {
-	return Hello{Session: session, Incarnation: Incarnation{Instance: instance, Boot: boot}}
+	return Hello{Session: session, Incarnation: Incarnation{DataDirID: instance, Boot: boot}}
 }
 
 // opened returns a Grantor with an open lease for session 1. The coordinator started at time 100 s, and the lease was stored at
@@ -53,7 +53,7 @@ func TestMarginAndRenewalFollowTheTTL(t *testing.T) {
 }
 
 func TestGrantorAdmit(t *testing.T) {
-	open := Record{State: Open, Grantor: "run1", Session: 7, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}
+	open := Record{State: Open, Grantor: "run1", Session: 7, Incarnation: Incarnation{DataDirID: "i", Boot: "b"}, TTL: t10}
 	with := func(change func(*Record)) Record {
 		r := open
 		change(&r)
@@ -105,7 +105,7 @@ func TestGrantorAdmit(t *testing.T) {
 }
 
 func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
-	here := Incarnation{Instance: "i", Boot: "b", Directory: "d", Machine: "m"}
+	here := Incarnation{DataDirID: "i", Boot: "b", Directory: "d", Machine: "m"}
 	with := func(change func(*Incarnation)) Incarnation {
 		l := here
 		change(&l)
@@ -126,8 +126,8 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		{"the next boot after a restart of the coordinator", here, with(func(l *Incarnation) { l.Boot = "c" }), 0, nil},
 		{"another boot while the previous one renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
 		{"another boot of a machine without an id", Incarnation{"i", "b", "d", ""}, Incarnation{"i", "c", "d", ""}, MinRebootTime, ErrNameTaken},
-		{"an upgrade from an agent without a directory ID", Incarnation{Instance: "i", Boot: "b"}, here, time.Second, nil},
-		{"a downgrade", here, Incarnation{Instance: "i", Boot: "b"}, time.Second, nil},
+		{"an upgrade from an agent without a directory ID", Incarnation{DataDirID: "i", Boot: "b"}, here, time.Second, nil},
+		{"a downgrade", here, Incarnation{DataDirID: "i", Boot: "b"}, time.Second, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			const now = 200 * time.Second
@@ -151,7 +151,7 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 	}
 }
 
-func TestAdmittingAnotherInstanceStopsAcks(t *testing.T) {
+func TestAdmittingAnotherAgentStopsAcks(t *testing.T) {
 	o := opened(t)
 	if _, err := o.Admit(113*time.Second, newHello(1, "j", "b")); err != nil { // 101 s + TTL + margin
 		t.Fatal(err)
@@ -252,7 +252,7 @@ func TestExtensionIsAckedOnlyAfterWrite(t *testing.T) {
 }
 
 func TestInheritedExtensionIsLoweredOnlyWhenUnused(t *testing.T) {
-	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
+	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"}, TTL: ShutdownTTL}
 	o := NewGrantor("run2", t10, old, 5, 100*time.Second, 100*time.Second)
 	rec, err := o.Admit(101*time.Second, newHello(2, "i", "b"))
 	if err != nil || rec.TTL != ShutdownTTL {
@@ -282,7 +282,7 @@ func TestInheritedExtensionIsLoweredOnlyWhenUnused(t *testing.T) {
 }
 
 func TestExtendWorksOnInheritedExtension(t *testing.T) {
-	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
+	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"}, TTL: ShutdownTTL}
 	o := NewGrantor("run2", t10, old, 5, 0, time.Second)
 	rec, _ := o.Admit(time.Second, newHello(2, "i", "b"))
 	o.Opened(time.Second, rec, 6)

@@ -353,7 +353,7 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	w.db.rev = 10
 	for i := range modelNodes {
 		n := &modelNode{machine: w.newMachine(), id: i, stopped: map[int64]bool{}}
-		n.incarnation = Incarnation{Instance: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
+		n.incarnation = Incarnation{DataDirID: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
 		w.nodes = append(w.nodes, n)
 		n.startAgent()
 	}
@@ -369,14 +369,14 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 func (w *world) copyNode() {
 	of := w.nodes[w.rng.IntN(modelNodes)]
 	n := &modelNode{machine: w.newMachine(), id: of.id, session: of.session, stopped: maps.Clone(of.stopped)}
-	n.incarnation = Incarnation{Instance: of.incarnation.Instance, Directory: "copy", Machine: "copy"}
+	n.incarnation = Incarnation{DataDirID: of.incarnation.DataDirID, Directory: "copy", Machine: "copy"}
 	switch {
 	case w.bug == bugCopy:
-		n.incarnation, n.boot = Incarnation{Instance: of.incarnation.Instance}, of.boot
+		n.incarnation, n.boot = Incarnation{DataDirID: of.incarnation.DataDirID}, of.boot
 	case w.bug == bugCopiedBoot:
 		n.incarnation, n.boot = of.incarnation, of.boot+1
 	case w.rng.IntN(2) == 0: // the agent has detected that its data directory was copied from another node
-		n.incarnation.Instance, n.session = "copy", 1000
+		n.incarnation.DataDirID, n.session = "copy", 1000
 	}
 	w.logf("node %d is copied", n.id)
 	w.nodes = append(w.nodes, n)

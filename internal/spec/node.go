@@ -54,11 +54,11 @@ type NodeInfo struct {
 	// leave it empty.
 	ServiceProxy string
 	BootID       string
-	// Instance is an ID that is generated when the agent's data directory is created.
-	Instance string
-	Version  string
-	OS, Arch string
-	Kernel   string
+	// DataDirID is an ID that is generated when the agent's data directory is created.
+	DataDirID string
+	Version   string
+	OS, Arch  string
+	Kernel    string
 }
 
 // The values of NodeInfo.Images. They define how a node treats a container that specifies an image instead of a host program.
@@ -136,8 +136,8 @@ type Binding struct {
 	Class FailoverClass
 	// Cause is CauseScheduled, or the ID of the failover that moved the pod to this node.
 	Cause string
-	// Instance identifies the agent's data directory at the time of binding; see NodeInfo.Instance. Older versions left it empty.
-	Instance string
+	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID. Older versions left it empty.
+	DataDirID string
 	// Owner is the UID of the pod's owner, if it has one. Older versions left it empty.
 	Owner string
 }
@@ -190,8 +190,8 @@ type NodeLease struct {
 	Grantor string
 	// Session is the agent's session number.
 	Session int64
-	// Instance is the ID that was generated when the agent's data directory was created.
-	Instance string
+	// DataDirID is the ID that was generated when the agent's data directory was created.
+	DataDirID string
 	// Boot is the boot ID of the agent's machine.
 	Boot string
 	// Directory and Machine distinguish the agent's data directory from a copy of it. See fence.Incarnation.

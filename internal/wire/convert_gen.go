@@ -36,7 +36,7 @@ func (c *decoding) binding(context *parser, source *v1.Binding) *spec.Binding {
 		specBinding.Node = (*source).Node
 		specBinding.Class = decodeFailoverClass(context, (*source).Class)
 		specBinding.Cause = (*source).Cause
-		specBinding.Instance = (*source).Instance
+		specBinding.DataDirID = (*source).Instance
 		specBinding.Owner = (*source).Owner
 		pSpecBinding = &specBinding
 	}
@@ -405,7 +405,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInf
 		specNodeInfo.Network = (*source).Network
 		specNodeInfo.ServiceProxy = (*source).ServiceProxy
 		specNodeInfo.BootID = (*source).BootId
-		specNodeInfo.Instance = (*source).Instance
+		specNodeInfo.DataDirID = (*source).Instance
 		specNodeInfo.Version = (*source).Version
 		specNodeInfo.OS = (*source).Os
 		specNodeInfo.Arch = (*source).Arch
@@ -421,7 +421,7 @@ func (c *decoding) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLe
 		specNodeLease.State = decodeLeaseState(context, (*source).State)
 		specNodeLease.Grantor = (*source).Owner
 		specNodeLease.Session = (*source).Session
-		specNodeLease.Instance = (*source).Instance
+		specNodeLease.DataDirID = (*source).Instance
 		specNodeLease.Boot = (*source).Boot
 		specNodeLease.Directory = (*source).Directory
 		specNodeLease.Machine = (*source).Machine
@@ -1266,7 +1266,7 @@ func (c *encoding) binding(source *spec.Binding) *v1.Binding {
 		musterv1Binding.Node = (*source).Node
 		musterv1Binding.Class = encodeFailoverClass((*source).Class)
 		musterv1Binding.Cause = (*source).Cause
-		musterv1Binding.Instance = (*source).Instance
+		musterv1Binding.Instance = (*source).DataDirID
 		musterv1Binding.Owner = (*source).Owner
 		pMusterv1Binding = &musterv1Binding
 	}
@@ -1673,7 +1673,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 		musterv1NodeFacts.Images = (*source).Images
 		musterv1NodeFacts.PodNet = (*source).PodNet
 		musterv1NodeFacts.BootId = (*source).BootID
-		musterv1NodeFacts.Instance = (*source).Instance
+		musterv1NodeFacts.Instance = (*source).DataDirID
 		musterv1NodeFacts.Version = (*source).Version
 		musterv1NodeFacts.Os = (*source).OS
 		musterv1NodeFacts.Arch = (*source).Arch
@@ -1702,7 +1702,7 @@ func (c *encoding) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 		musterv1NodeLease.State = encodeLeaseState((*source).State)
 		musterv1NodeLease.Owner = (*source).Grantor
 		musterv1NodeLease.Session = (*source).Session
-		musterv1NodeLease.Instance = (*source).Instance
+		musterv1NodeLease.Instance = (*source).DataDirID
 		musterv1NodeLease.Boot = (*source).Boot
 		musterv1NodeLease.Ttl = durationpb.New((*source).TTL)
 		musterv1NodeLease.Certainty = durationpb.New((*source).Certainty)

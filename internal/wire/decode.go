@@ -77,6 +77,7 @@ type decoder interface {
 	leadership(p *parser, pb *musterv1.Leadership) *spec.Leadership
 	blob(p *parser, pb *musterv1.Blob) *spec.Blob
 
+	// goverter:map Instance DataDirID
 	binding(p *parser, pb *musterv1.Binding) *spec.Binding
 	reportedStatus(p *parser, pb *musterv1.HeldStatus) *spec.ReportedStatus
 	// goverter:map GetWaiting Waiting
@@ -88,10 +89,12 @@ type decoder interface {
 	failover(p *parser, pb *musterv1.Failover) *spec.Failover
 
 	node(p *parser, pb *musterv1.Node) *spec.Node
+	// goverter:map Instance DataDirID
 	nodeInfo(p *parser, pb *musterv1.NodeFacts) *spec.NodeInfo
 	nodeStatus(p *parser, pb *musterv1.NodeStatus) *spec.NodeStatus
 	// goverter:map Owner Grantor
 	// goverter:map Barred Quarantined
+	// goverter:map Instance DataDirID
 	nodeLease(p *parser, pb *musterv1.NodeLease) *spec.NodeLease
 
 	deployment(p *parser, pb *musterv1.Deployment) *spec.Deployment

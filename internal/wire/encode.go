@@ -75,6 +75,7 @@ type encoder interface {
 	leadership(*spec.Leadership) *musterv1.Leadership
 	blob(*spec.Blob) *musterv1.Blob
 
+	// goverter:map DataDirID Instance
 	binding(*spec.Binding) *musterv1.Binding
 	reportedStatus(*spec.ReportedStatus) *musterv1.HeldStatus
 	podStatus(spec.PodStatus) *musterv1.PodStatus
@@ -97,10 +98,12 @@ type encoder interface {
 	// goverter:ignore Facts Status Lease SessionUp Pods PodCidr
 	node(*spec.Node) *musterv1.Node
 	taints([]spec.Taint) []*musterv1.Taint
+	// goverter:map DataDirID Instance
 	nodeInfo(*spec.NodeInfo) *musterv1.NodeFacts
 	nodeStatus(*spec.NodeStatus) *musterv1.NodeStatus
 	// goverter:map Grantor Owner
 	// goverter:map Quarantined Barred
+	// goverter:map DataDirID Instance
 	nodeLease(*spec.NodeLease) *musterv1.NodeLease
 
 	deployment(*spec.Deployment) *musterv1.Deployment

@@ -56,7 +56,7 @@ var ErrPortTaken = errors.New("host port is taken")
 
 // Config configures a Network.
 type Config struct {
-	// ID is a stable identifier of the agent, such as its instance ID. The names of all kernel objects are derived from it.
+	// ID is a stable identifier of the agent, such as its data directory's ID. All kernel object names are derived from it.
 	ID string
 	// Node identifies the node, and is unique across clusters. If Config.ID changes between runs, the agent uses Node to find and
 	// remove its old bridge, routes and rules.
