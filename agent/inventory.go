@@ -23,8 +23,8 @@ const (
 	inventoryPause = 250 * time.Millisecond
 	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
 	noSpaceTime = 5 * time.Minute
-	// freedEnough is an amount of disk space, in bytes. Once this much is freed, the node stops reporting that it has no space
-	// for an image.
+	// freedEnough is how many bytes must be freed after a pull failed on a full disk. The node then stops reporting that it has no
+	// space for the image.
 	freedEnough = 2 * minFree
 )
 

@@ -191,8 +191,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// Prometheus verifies that the certificate has the DNS name identity.AnyNode. Older coordinators did not include that name.
-	// Renew such a certificate early, but only once after each start of the agent.
+	// A certificate from an older coordinator lacks the DNS name identity.AnyNode, which Prometheus needs to scrape the agent. Renew
+	// such a certificate early, but only once after each start of the agent.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine

@@ -72,8 +72,8 @@ func (s *services) update(u spec.ServiceUpdate) {
 	}
 	u.Services = maps.Clone(u.Services)
 	for name, route := range u.Services {
-		// If this node has a loopback address, it can't forward Service traffic to other machines. Hide the cluster IP from DNS
-		// if the Service has endpoints there, so that clients dial the endpoints directly.
+		// A node with a loopback address can't forward Service traffic to other machines. If the Service has endpoints on other
+		// machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
 		if s.loopback && route != nil && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
 			direct := *route
 			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct

@@ -90,8 +90,8 @@ func (d *dialer) beginSession() {
 	}
 }
 
-// dial connects to the coordinator for a call outside the session. Unlike the session's connection, it never updates the node's
-// address. That address must not change while the session still uses it.
+// dial connects to the coordinator for a call outside the session. This connection never updates the node's address, because the
+// session may still be using the current address.
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
 
 func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {

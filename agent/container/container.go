@@ -243,10 +243,10 @@ type ContainerConfig struct {
 	//
 	// For a host program, both may be -1, which selects the agent's user.
 	//
-	// For an image, they are the IDs as seen inside the container. Under IsolationUser, no other IDs exist there, so Groups is ignored.
+	// For an image, they are the IDs inside the container. With IsolationUser, they are the only valid IDs, so Groups is ignored.
 	UID, GID int
 	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
-	// With the other isolation levels, the container has a private /tmp. This does not hide mounts whose Target is inside /tmp.
+	// With the other isolation levels, the container has a private /tmp. A mount whose Target is inside /tmp is still visible.
 	Mounts []Mount
 	// Groups are supplemental groups.
 	Groups []int

@@ -488,7 +488,7 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	if none := ensure(t, t.TempDir()); none.Info().Node != 0 {
 		t.Errorf("number %d without loopback", none.Info().Node)
 	}
-	stop(t, before) // frees a lower value of Info.Node, which the other guard must not switch to
+	stop(t, before) // free a's node number; b must keep its own number after a restart
 	for number := b.Info().Node; ; {
 		stop(t, dir)
 		again := ensure(t, dir, loopback).Info().Node

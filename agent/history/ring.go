@@ -58,8 +58,8 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It then returns the ID of that attempt's
-// stored output text, so that the caller can free the text.
+// add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It returns the output ID of the overwritten
+// attempt, so that the caller can free that output.
 func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)

@@ -12,8 +12,8 @@ type access []string
 
 const (
 	everyone = "*"
-	// maxAccessKeys limits how many credentials are remembered as having access to an image or layer. Forgetting an old one is
-	// harmless: a pod that uses it just pulls the image again.
+	// maxAccessKeys limits the length of an access list. Dropping the oldest key is harmless: a pod that needs this key pulls the
+	// image again.
 	maxAccessKeys = 64
 )
 

@@ -44,8 +44,8 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		// Imported images are not garbage-collected. Mark only the tag as imported, not the name REPOSITORY@DIGEST. The image can
-		// then be collected after the tag moves to another image.
+		// Never mark the name REPOSITORY@DIGEST as imported. Garbage collection keeps every image that has an imported name, so the
+		// image would stay even after its tag has moved to another image.
 		set(byDigest, false)
 	}
 	set(n.ref.String(), n.imported)

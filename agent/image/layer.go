@@ -58,8 +58,8 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// Unlike the OCI specification, also hash the diff ID (content digest) of the lowest layer. Otherwise, an attacker could
-		// craft one layer with the same chain ID as a stack of other layers.
+		// In the OCI specification, the lowest layer's chain ID is simply its diff ID (content digest). Here it is hashed too, so
+		// that an attacker cannot craft one layer with the same chain ID as a stack of other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -94,8 +94,8 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 // unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that later pulls with these keys
 // can reuse the layer.
 //
-// The layer may already be stored for a private image to which the keys give no access. unpackTop then unpacks blob only to
-// verify that the caller has the content, and discards the new copy.
+// If the layer is already stored but the keys give no access to it, the caller must prove that it has the content. unpackTop then
+// unpacks blob to verify it, and discards the new copy.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

@@ -290,7 +290,7 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	page := l.cfg.Page()
 	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
-		// The shared memory has no lease deadline for this pod. Make putLocked register the pod there again.
+		// The pod's slot in shared memory is empty. Clearing h.page makes putLocked reserve the slot again.
 		h.page = nil
 	}
 	l.taken[slot], l.slots[b] = true, h

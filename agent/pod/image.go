@@ -18,8 +18,8 @@ const (
 // pullErrorShown is how long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
-// failoverRecovery is how long after a failover a pod's image pulls remain urgent. This covers restarts too, because a pod that
-// has just moved may crash repeatedly until its dependencies are available again.
+// failoverRecovery is how long after a failover a pod's image pulls remain urgent (see Action.Urgent). Pulls for container restarts
+// are included, because a pod that has just moved may crash until its dependencies are available again.
 const failoverRecovery = 5 * time.Minute
 
 // pull tracks the image pull for a container's next start. It is not saved, so an agent restart resets the back-off.
@@ -50,8 +50,8 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
-// keepsOrder reports whether later containers in the spec must wait for this container's image pull. They wait only before its
-// first start in the sandbox, and stop waiting if a pull or start fails.
+// keepsOrder reports whether the containers after c in the spec must wait for c's image pull. They wait only until c first starts in
+// the sandbox, or until a pull or start of c fails.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }

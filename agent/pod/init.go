@@ -17,8 +17,8 @@ func (c *container) inSandbox(s *Observed) bool {
 	return c.Instance != nil && s.Exists && !s.Dead && c.Sandbox.Equal(wall(s.CreatedAt))
 }
 
-// initialized reports whether a regular container has started in the current sandbox. After that, a restarting sidecar no longer
-// blocks other containers.
+// initialized reports whether a regular container has started in the current sandbox. Once the pod is initialized, other containers
+// no longer wait for a sidecar that restarts.
 func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	return slices.ContainsFunc(w.Pod.Spec.Containers, func(sc spec.Container) bool {
 		c := m.containers[sc.Name]

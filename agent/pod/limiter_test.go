@@ -19,7 +19,7 @@ func limited(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	}))
 	w.w.Limiter = g
 	w.step()
-	w.starts = w.starts[1:] // count only one start for the two containers
+	w.starts = w.starts[1:] // drop one of the two initial starts, so that len(w.starts) is 1 + the number of restarts
 	return w
 }
 

@@ -17,7 +17,8 @@ const (
 	retryMax   = 30 * time.Second
 	// retryFenced is the retry delay for an action that was refused because the node's lease had expired or was about to.
 	retryFenced = 200 * time.Millisecond
-	// resync is the interval between extra readiness probes of an unready container. It applies while the pod's state does not change.
+	// resync is the interval between extra readiness probes of an unready container. A change of the pod's state also triggers such
+	// a probe.
 	resync = time.Minute
 	// stopSlack is how long a container may keep running after its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
@@ -47,8 +48,8 @@ type Machine struct {
 	rebuild bool
 	// resetting is true while a RestartAllContainers action is still stopping containers. No container may start during that time.
 	resetting bool
-	// unassigned marks a fenced pod that the agent loaded from disk at startup. It gets no new sandbox until the coordinator
-	// assigns it again.
+	// unassigned marks a pod of the failover class "fenced" that the agent loaded from disk at startup. The pod gets no new sandbox
+	// until the coordinator assigns it again.
 	unassigned  bool
 	deadSandbox time.Time
 	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
@@ -627,7 +628,7 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		switch {
-		case c.role != regular: // rule 9.2; a plain init container has no probes
+		case c.role != regular: // a sidecar (rule 9.2), since other init containers have no probes
 			if kind != 0 {
 				m.stop(now, w, sc, c, kind, grace(w, sc, kind), fmt.Sprintf("Init container %s failed %s probe", sc.Name, kind), plan)
 			}
@@ -830,8 +831,8 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready reports whether the container is ready (rule 7.2). After an agent restart, the container keeps its saved readiness until
-// the probe reaches a verdict (11.3). This differs from the kubelet, which uses the readiness of the whole pod.
+// ready reports whether the container is ready (rule 7.2). After an agent restart, each container keeps its own saved readiness
+// until its probe reaches a verdict (rule 11.3).
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:

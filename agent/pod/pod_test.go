@@ -532,8 +532,8 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.exit("web", 143)
-	// The container got SIGTERM because the lease was about to expire. The lease was then renewed, so the sandbox was not
-	// killed.
+	// Simulate a late lease renewal. The container has already exited on SIGTERM, because the lease was about to expire. The renewal
+	// came just in time to keep the sandbox alive.
 	w.instance("web").Reason = pod.ReasonLeaseExpired
 	w.after(time.Minute)
 	w.m.Reassigned()

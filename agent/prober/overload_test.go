@@ -59,7 +59,7 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	}
 }
 
-// The test needs 1,024 attempts per second. Each takes 400 ms, so the prober manages only 640.
+// The test overloads the prober: 1,024 attempts are due per second, but it can run only 640 (MaxInFlight at a time, 400 ms each).
 func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 	const rows = 4 * MaxInFlight
 	var mu sync.Mutex

@@ -131,7 +131,8 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// periodStart is the planned time of the attempt, before rounding. Later attempts are planned at whole periods after this time.
+	// periodStart is the planned time of the attempt, before it is rounded up to a multiple of SlotWidth. Later attempts are planned
+	// at whole periods after this time.
 	periodStart moment
 	// due is when the attempt will start. It is the planned time, rounded up to a multiple of SlotWidth.
 	due moment
@@ -584,12 +585,12 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped,
-// so that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule
-// 5.1.3 of docs/probes.md).
+// scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped, so
+// that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule 5.1.3
+// of docs/probes.md).
 //
-// Pods that start together should not always be probed together. Each probe therefore moves gradually to its own offset within
-// the period (see phaseOf). Until it gets there, each success delays the next attempt by up to a tenth of the period.
+// scheduleNext also spreads out the probes of pods that started together. After each success, it delays the next attempt by up to a
+// tenth of the period, until the probe runs at its own offset (see phaseOf).
 func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false

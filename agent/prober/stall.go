@@ -66,7 +66,8 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// A late timer from the previous attempt may have called this method already, because attempts reuse w.
+	// Do nothing if the attempt has ended or is already being measured. Attempts reuse w, so the timer of the previous attempt can
+	// cause an extra call.
 	if w.done || w.joined {
 		return
 	}
@@ -132,8 +133,9 @@ func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }
 
-// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. Such attempts
-// are ignored for at most FailureThreshold × Period. Detecting a hung container therefore takes at most twice the normal time.
+// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. A series of such
+// attempts is ignored for at most FailureThreshold × Period. Detecting a hung container therefore takes at most twice the normal
+// time.
 func (w *entry) inconclusive(took, lateness time.Duration, now moment) bool {
 	cfg := w.request.Probe
 	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {

@@ -153,8 +153,8 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
-	// Keep this after the call of Lease.Slot, which may wait for a lease renewal. A pod that waits there must not count against
-	// the limit on concurrent starts, or it would delay other pods.
+	// Call withStartSlot only after Lease.Slot, which may wait for a lease renewal. Otherwise a waiting pod would count against the
+	// limit on concurrent starts, and delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err

@@ -30,8 +30,8 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			// Stop older epochs of this pod. If SpareOthers is set, also stop older pods with the same name. They would otherwise
-			// keep running and block this pod.
+			// Stop older epochs of this pod, because it cannot start while they run. The same is true of older pods with the same
+			// name. Those are normally stopped below, but SpareOthers would keep them running.
 			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true

@@ -26,11 +26,10 @@ const (
 	listInterval = 5 * time.Second
 	// minListGap is the minimum pause between two requests for the runtime's list of pods.
 	minListGap = 20 * time.Millisecond
-	// retryInterval is the pause before retrying a failed write of a state file. It is also how often a waiting pod checks
-	// whether its earlier instance has stopped.
+	// retryInterval is the pause before retrying a failed write of a state file. It is also the polling interval of a pod that waits
+	// for an older pod with the same UID or name to stop.
 	retryInterval = time.Second
-	// resyncInterval is how long the state machine of an unchanged pod stays idle. After that, it runs when the next Runtime.List
-	// call returns.
+	// resyncInterval is the minimum pause before a Runtime.List result runs the state machine of an unchanged pod again.
 	resyncInterval = 4 * time.Second
 	// minRecheck is the minimum delay before a timer runs a pod's state machine again. It prevents busy loops.
 	minRecheck = 10 * time.Millisecond
@@ -83,8 +82,8 @@ type Config struct {
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// RefuseImages is the reason, shown to users, why this node refuses images. If it is set, containers that specify an image
-	// fail to start. The node may still have pods with such containers from before this setting was enabled.
+	// RefuseImages explains to users why this node refuses images. If it is set, containers that specify an image fail to start,
+	// even if their pod was already on the node.
 	RefuseImages string
 	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
 	Isolation string

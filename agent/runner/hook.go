@@ -56,8 +56,8 @@ func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Desired, a pod.Action, 
 	r.syncLocked(pe)
 }
 
-// preStop runs the preStop hook and returns the remaining grace period. A timeout or an exit of the container does not count as a
-// failure.
+// preStop runs the preStop hook and returns the remaining grace period. It returns no error if the hook times out, or if the
+// container exits during the hook.
 func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, a pod.Action) (left time.Duration, err error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, a.Grace)

@@ -154,8 +154,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport builds the pod's report for the restart limiter, but leaves the field Ago unset. It also returns the time of the
-// last liveness restart. The third result is true if the report or that time has not been sent to the coordinator yet.
+// restartReport builds the pod's report for the restart limiter. It leaves w.Ago unset, and instead returns the time of the last
+// liveness restart as last. changed is true if w or last has not been sent to the coordinator yet.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{

@@ -116,8 +116,8 @@ type identity struct {
 	id    int64
 }
 
-// refuseOwners rejects a user or group that owns one of muster's directories, or the admin credentials inside one. Root (ID 0) is
-// checked elsewhere.
+// refuseOwners fails if the user or one of the groups owns a directory in dirs, or owns the admin credentials (client.yaml) in that
+// directory. Root (ID 0) is checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {

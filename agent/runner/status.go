@@ -107,10 +107,10 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked handles the coordinator's reply to a status report. The first list contains the pods whose status was stored.
+// Acked handles the coordinator's reply to a status report. committed lists the pods whose status was stored.
 //
-// The second list contains pods that are not bound to this node. Acked stops them, unless the coordinator has allowed them to
-// keep running (see Assignments.SpareOthers).
+// notYours lists pods that are not bound to this node. Acked stops them, unless the coordinator has allowed them to keep running
+// (see Assignments.SpareOthers).
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -112,7 +112,7 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 	_, err = root.Lstat(name)
 	created := errors.Is(err, fs.ErrNotExist)
 	if err = checkHostPath(root, name, v.HostPathType); err == nil && created && mapped {
-		err = root.Lchown(name, container.FirstMappedID, container.FirstMappedID) // the container's root owns it, as in Kubernetes
+		err = root.Lchown(name, container.FirstMappedID, container.FirstMappedID) // give the new path to the container's root user
 	}
 	return path, within, err
 }

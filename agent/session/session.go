@@ -278,8 +278,9 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
-		// The list of local pods must be made after the coordinator has started. The Welcome message proves that it has started,
-		// so do not make the list earlier.
+		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
+		// the old coordinator is gone. An earlier list could include a pod that the old coordinator then moved to another node. That
+		// pod would run twice (docs/decisions/0029).
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
 			return false, recvError(stream, err)
@@ -368,9 +369,8 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 			return gctx.Err()
 		}
 		g.Go(func() error { return o.report(gctx) })
-		// A pod whose lease has expired can restart only in a new session. The Reopen channel asks for such a session. Read the
-		// channel only after all assignments have arrived. Before that, it may hold an old request that this session is about to
-		// satisfy.
+		// Reopen asks for a new session, which a pod needs to restart after its lease has expired. Read Reopen only after the full
+		// sync, because the full sync clears any request from before this session.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()

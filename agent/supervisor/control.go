@@ -100,8 +100,8 @@ type controlPacket struct {
 
 // readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
 func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	// A container could send a file descriptor to the supervisor, and even closing that descriptor could block. This buffer
-	// therefore has room only for the sender's credentials, which makes the kernel drop the descriptor.
+	// The supervisor must not receive file descriptors from a container, because even closing one could block. Its socket has
+	// SO_PASSCRED, so the sender's credentials fill this buffer and the kernel drops any descriptor.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {

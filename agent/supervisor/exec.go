@@ -55,7 +55,7 @@ func runExecServer() int {
 		}
 	}
 	// The supervisor has exited. If the container has no PID namespace, its processes would keep running, so kill them here. Kill
-	// the init process last. While it is alive it adopts orphans, so descendants(init) finds every process.
+	// the init process last, because orphans can be found only while they are its descendants.
 	init := os.Getppid()
 	// If the init process has already exited, Getppid returns an unrelated process. Compare the process groups to detect this.
 	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() {
@@ -263,8 +263,8 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		if n > 0 && wait[0].Revents != 0 && wait[1].Revents == 0 {
 			break
 		}
-		// Report a timeout only if the poll started after the deadline. After an earlier poll, the command may still have exited
-		// in time while this process was stalled.
+		// Kill the command if it has timed out or the connection has closed. A timeout counts only if the poll started after the
+		// deadline. This last poll detects a command that exited while the exec server was stalled.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
 			go syscall.Wait4(run.pid, nil, 0, nil) // reap in the background, because the command may be stuck in uninterruptible I/O

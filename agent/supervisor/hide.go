@@ -120,9 +120,8 @@ func (h *hider) outermost(path string) string {
 	return path
 }
 
-// hideInVolumes prevents a container from seeing muster's own directories through volumes from the host. It works on temporary
-// mounts of the volumes in the scratch directory. Using the container's mount paths would be unsafe, because the image and the
-// pod's other containers control them.
+// hideInVolumes hides muster's own directories inside volumes from the host. It mounts these volumes temporarily under scratch for
+// this work. Their final mount paths are unsafe to use, because the image and the pod's other containers control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {

@@ -36,8 +36,8 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		// This thread is stuck with the pod's PID namespace, so Linux does not let it create threads. The Go runtime needs to
-		// do that.
+		// The supervisor cannot continue. The Go runtime needs to create threads, and Linux forbids that for a thread that is still
+		// set to the pod's PID namespace.
 		unix.Kill(os.Getpid(), unix.SIGKILL)
 	}
 	return pid, err
@@ -53,8 +53,8 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// Start PID 1 of the pod's PID namespace. If the containers share the namespace, this process must reap orphans. Otherwise it
-	// has no work, so ptrace keeps it stopped to save memory.
+	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the namespace, the holder must reap
+	// orphans. Otherwise it has no work, so ptrace keeps it stopped to save memory.
 	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())

@@ -61,13 +61,13 @@ func imageMounts(c *initConfig) error {
 	if err := reopenStdin(); err != nil {
 		return err
 	}
-	// Mount the host's /proc. The container's own /proc will cover it later. In a user namespace, the kernel allows a new /proc
-	// mount only if another one is already visible.
+	// The init process later mounts the container's own /proc. In a user namespace, the kernel allows that only if a /proc is
+	// already visible. So mount the host's /proc now; the new mount will cover it.
 	return attachTree(proc, "/proc")
 }
 
-// reopenStdin reopens stdin from the container's /dev/null. The original stdin is the host's /dev/null. Through /dev/stdin, the
-// container's root user could change the owner and mode of that host file.
+// reopenStdin switches stdin from the host's /dev/null to the container's /dev/null. Otherwise the container's root user could
+// change the owner and mode of the host's file through /dev/stdin.
 //
 // reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting /dev/null over them, and so relies on
 // this check.

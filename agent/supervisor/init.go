@@ -28,8 +28,8 @@ type initPlan struct {
 	confine syscallList
 	// command lists the system calls that execute the container's command after the fork.
 	command syscallList
-	// commandIsInit makes the container's command run as PID 1, in place of muster's init process. A child that is forked first
-	// starts the server for exec requests.
+	// commandIsInit makes the container's command run as PID 1. muster's init process then runs as a child of the command, and only
+	// starts the exec server.
 	commandIsInit bool
 	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
 	// command starts successfully, the pipe closes without any data.
@@ -39,8 +39,8 @@ type initPlan struct {
 
 // initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// main is the PID of the container's command, or 0 if commandIsInit is set. The field server is the PID of the process that
-	// serves exec requests, or 0 if none is running.
+	// main is the PID of the container's command, or 0 if initPlan.commandIsInit is set.
+	// server is the PID of the exec server, or 0 if none is running.
 	main, server uintptr
 	// program, argv and env are the arguments of execveat(2). They start the server that runs exec requests in the container.
 	program, argv, env uintptr
@@ -62,9 +62,8 @@ type exitPacket struct {
 	status uint32
 }
 
-// newInitState allocates an initState in a new memory mapping. The last argument is the content of /proc/self/maps. The
-// container's init process later frees the anonymous memory listed there. Read that file before this call, so that the new
-// mapping is not freed.
+// newInitState allocates an initState in a new memory mapping. maps is the content of /proc/self/maps, read before this call. The
+// init process later frees all anonymous memory that maps lists, so maps must not list the new mapping.
 func newInitState(server *program, maps string) (*initState, error) {
 	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
@@ -92,7 +91,7 @@ func newInitState(server *program, maps string) (*initState, error) {
 		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
 	ranges := anonymousRanges(maps)
-	// With glibc, the forked process must inherit all memory ranges, because the kernel writes thread data there.
+	// With glibc, exclude nothing from the fork, because the kernel writes the child's thread data into one of these ranges.
 	if !isDynamic(maps) {
 		ranges = excludeFromFork(ranges, address(server))
 	}

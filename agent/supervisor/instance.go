@@ -182,9 +182,8 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Set a large timer slack, which lets the kernel delay wakeups. Otherwise the Go runtime wakes every 20 µs while it is busy.
-	// The process that runs execServer inherits the slack, and so needs half the CPU time per command. The container's own
-	// commands use p.slack instead.
+	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. Without it, a busy Go runtime wakes every 20 µs,
+	// which doubles the exec server's CPU time per command. The container's own commands use p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
@@ -357,8 +356,8 @@ func (in *instance) term() {
 	}
 }
 
-// termLocked sends the stop signal directly to the container's main process. The init process may lack permission to forward the
-// signal if the entrypoint has switched to another user.
+// termLocked sends the stop signal directly to the container's main process. It bypasses the init process, which may lack
+// permission to forward the signal after the entrypoint has switched to another user.
 func (in *instance) termLocked() {
 	if in.pid == 0 {
 		return

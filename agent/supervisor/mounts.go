@@ -51,7 +51,7 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // the private /tmp hides the pods directory if that directory is under the host's /tmp
+		scratch = privateTmp // the pods directory may be unusable, because the private /tmp can hide it
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
@@ -278,7 +278,8 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 			err = unix.Mknodat(fd, file, unix.S_IFREG|0o644, 0)
 		}
 	}
-	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink leaves the volume
+	// Ignore these errors, because a later step also creates missing mount points. EXDEV means that a symlink leads out of the volume.
+	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} {
 		if errors.Is(err, left) {
 			return nil
 		}
@@ -358,7 +359,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 			return errors.New("create a mount point in " + parent + ": " + err.Error())
 		}
 	}
-	// The path may contain symlinks in a volume, which other containers can change at any time. Use a descriptor from here on.
+	// Access parent only through a descriptor from here on. Its path may include symlinks in a volume, and other containers can
+	// change those at any time.
 	dir, err := unix.Open(parent, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -40,9 +40,9 @@ func enterNamespaces(rec *PodRecord) error {
 	return mountMemoryDirs(rec.Memory)
 }
 
-// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does.
-// Even root needs these settings if it runs in a user namespace. Read-only sysctls are not an error, because the agent itself may
-// run in a container.
+// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does. Even
+// root needs these settings if it runs in a user namespace. The function ignores read-only sysctls, which are normal if the agent
+// itself runs in a container.
 func allowLowPortsAndPing() error {
 	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
 		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)

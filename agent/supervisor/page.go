@@ -120,14 +120,14 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns the time by which a kernel timer will kill the pod in the given slot, on the [Boottime] clock. It returns 0 if
-// the pod's supervisor has not set the timer.
+// Armed returns the deadline that the slot's supervisor has published for its kill timer, on the [Boottime] clock. The timer kills
+// the pod fence.KillLead before that deadline. Armed returns 0 if no deadline was published.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest lease deadline of all pods, on the [Boottime] clock. This includes pods that the agent does not know.
-// If a pod's kill timer is set for a later deadline than the agent has granted, the timer's deadline counts.
+// Latest returns the latest time until which any fenced pod may run, on the [Boottime] clock. It is the maximum of the granted and
+// the armed deadlines in all slots, including slots of pods that the agent does not know.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -136,8 +136,8 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish writes a deadline to a pod's slot in shared memory. The pod's supervisor calls it before setting its kill timer for
-// that deadline. No other process may call it for this slot.
+// publish sets the deadline that Armed returns. Only the slot's supervisor may call it, and must do so before it sets its kill
+// timer for that deadline.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }

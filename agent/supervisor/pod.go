@@ -85,8 +85,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := os.Chdir(dir); err != nil {
 		return nil, nil, err
 	}
-	// Lock the pod until this process exits. This prevents a supervisor from starting for a removed pod, because the agent takes
-	// the same lock to delete PodFile.
+	// Keep the pod locked until this process exits. The agent needs the same lock to delete PodFile, so it cannot remove the pod
+	// while a supervisor is starting or running.
 	lock, err := unix.Open(LockFile, unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -198,14 +198,15 @@ func (p *pod) orphans() iter.Seq[int] {
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// The search starts from these processes. p.holder.pid is 0 if the pod has no PID 1. Never start from 0: unrelated processes
-	// have PPID 0 if their parent is in another PID namespace.
+	// The search starts from the supervisor and, if it runs, the holder. Never start from PID 0: unrelated processes have PPID 0 if
+	// their parent is in another PID namespace.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
 	}
 	for _, in := range p.newest {
-		if in.starting { // spare a starting container, whose init process may not be in p.children yet
+		// Skip the processes of a starting container. They would look like orphans until its init process is in p.children.
+		if in.starting {
 			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
 		}
 	}

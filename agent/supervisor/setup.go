@@ -81,9 +81,8 @@ func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The container must die with the supervisor. A command that runs as PID 1 could prevent that by changing
-		// PR_SET_PDEATHSIG, as "tini -p" does. So the command may be PID 1 only with IsolationFull. In that mode, the pod's whole
-		// PID namespace dies with the supervisor.
+		// The container must die with the supervisor. A command that runs as PID 1 could disable the parent death signal, as "tini
+		// -p" does. Allow it to be PID 1 only with IsolationFull, where the holder's death kills the container anyway.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init process must outlive the supervisor, so that the container's processes can still be found and killed
@@ -158,7 +157,8 @@ func (c *initConfig) isolate(child *syscallList) error {
 	if err := stopPropagation(); err != nil {
 		return err
 	}
-	if c.pids != pidsOfNode || c.isolation == IsolationFull { // only root may mount a /proc for the host's PID namespace
+	// Mount a new /proc, unless the container is in the host's PID namespace and the agent is not root. The kernel forbids that case.
+	if c.pids != pidsOfNode || c.isolation == IsolationFull {
 		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
 	if c.Image == nil {
@@ -184,8 +184,8 @@ func (c *initConfig) confine(child *syscallList) error {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
 	for n := range 64 {
-		// Normally, only the capabilities that this process has need to be dropped. But a child that enters a user namespace
-		// gains all capabilities. In that case, also drop those that this process lacks.
+		// To save system calls, skip capabilities that are already missing from the bounding set. Skip none if the child enters a
+		// user namespace (c.mapped), because that gives it all capabilities again.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)

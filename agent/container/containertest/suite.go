@@ -56,7 +56,7 @@ var Shell = Programs{
 	Read:       []string{"/bin/sh", "-c", "exec cat /volume/file 2>/dev/null"},
 	Hostname:   []string{"hostname"},
 	WhoAmI:     []string{"id", "-u"},
-	Processes:  []string{"/bin/sh", "-c", "set -- /proc/[0-9]*; echo $#"}, // BusyBox ls prints an error if a process exits meanwhile
+	Processes:  []string{"/bin/sh", "-c", "set -- /proc/[0-9]*; echo $#"}, // BusyBox ls prints errors for processes that exit
 	Hog:        []string{"dd", "if=/dev/zero", "of=/dev/null", "bs=120M", "count=1"},
 	Exit3:      []string{"/bin/sh", "-c", "exit 3"},
 	Missing:    []string{"/nonexistent/program"},

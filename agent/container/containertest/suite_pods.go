@@ -149,7 +149,7 @@ func hostMounts(t *testing.T, s *suite) {
 	}
 	s.pod(t)
 	dir := t.TempDir()
-	if err := os.Chmod(dir, 0o777); err != nil { // the root user of a user namespace does not own the directory
+	if err := os.Chmod(dir, 0o777); err != nil { // a container in a user namespace needs this mode to write to dir
 		t.Fatal(err)
 	}
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {

@@ -74,7 +74,8 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 		}
 		return all
 	}
-	// With cgroup v1, Java ignores all limits unless it also finds these controllers.
+	// With cgroup v1, Java ignores all limits unless it also finds cpuset and cpuacct. If the container has no v1 cgroup of its own
+	// for one of them, mount the agent's cgroup instead.
 	for _, controller := range []string{"cpuset", cgroup.CPUAcct} {
 		if own, dir := g.Dirs[controller], agentCgroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
 			add(dir, controller)

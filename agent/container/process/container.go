@@ -130,8 +130,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. A container that runs from an image always can, at least
-// inside its user namespace. A host program can only if the agent is root and does not use IsolationUser.
+// givesCapabilities reports whether the container can have capabilities. This is always true for a container that runs from an
+// image. For a host program, the agent must be root and must not use IsolationUser.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }

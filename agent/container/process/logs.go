@@ -147,7 +147,8 @@ func (l *logReader) advance() error {
 			return err
 		}
 	}
-	// Open the current log file first. If the log is rotated right after that, the check of the old file below still detects it.
+	// Open the current log file before checking the rotated one. In the opposite order, a rotation between the two steps would make
+	// the reader skip a whole file.
 	if err := l.open(supervisor.LogFile); err != nil {
 		return err
 	}
@@ -230,7 +231,7 @@ func (l *logReader) rotated() (bool, error) {
 	if os.SameFile(opened, current) {
 		return false, nil
 	}
-	// More entries may have been written between the last read and the rotation.
+	// The file is rotated, but it may have grown after the last read. Check that it was read to its end.
 	pos, err := l.f.Seek(0, io.SeekCurrent)
 	return err == nil && pos >= opened.Size(), err
 }

@@ -144,8 +144,8 @@ func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	return err == nil && left == 0
 }
 
-// updateLinks creates a symlink NAME -> ..data/NAME for each top-level file or directory of a volume. It removes obsolete
-// symlinks and old versions of the files. It keeps everything else, because running containers may have mount points there.
+// updateLinks creates a symlink NAME -> ..data/NAME for each top-level file or directory of a volume. It removes obsolete symlinks
+// and old versions of the files. It keeps all other entries, because running containers may use them as mount points.
 func updateLinks(root *os.Root, data string, files []container.File) error {
 	wanted := map[string]bool{data: true, dataLink: true}
 	for i := range files {

@@ -178,8 +178,8 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the pod's cached state as stale until State.Changes reaches the given value. Older supervisors do not count
-// changes and always report 0. For that value, expectChange simply invalidates the cached state.
+// expectChange marks the pod's cached state as stale until State.Changes reaches change. If change is 0, it invalidates the cached
+// state instead, because older supervisors always report 0.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

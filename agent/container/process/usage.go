@@ -132,7 +132,7 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	u := container.Usage{At: time.Now(), CPU: -1, MemoryBytes: -1}
 	if r.usesCgroups() {
 		cpu, memory, err := r.cfg.Cgroups.Pod(cgroupName(p)).Child(name).Usage()
-		// The pod and its cgroup may be removed during the read.
+		// Ignore the errors of a missing cgroup, because the pod may be removed during the read.
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			return container.Usage{}, fmt.Errorf("usage of container %s: %w", name, err)
 		}

@@ -87,7 +87,7 @@ func enterImage(req request) error {
 	}
 	layers := req.Lower
 	if l := req.Layer; l != nil {
-		// Without overlayfs's "volatile" option, each unmount flushes the whole underlying file system.
+		// The option "volatile" saves time. Without it, each unmount flushes the whole underlying file system.
 		options += ",volatile,upperdir=" + l.Name + ",workdir=" + l.Work
 		layers = append([]string{l.Name}, layers...)
 	}

@@ -31,8 +31,8 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// The destination port is not a host port now, but it may be a Service's node port. So the conntrack entry is stale only if
-	// it leads to a pod that no longer exists.
+	// The destination port is either a removed host port or a Service's node port. Node ports must keep working, so match the
+	// conntrack entry only if it leads to a pod that no longer exists on this node.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 

@@ -272,8 +272,8 @@ func (n *Network) Gateway() netip.Addr {
 	return netip.Addr{}
 }
 
-// Transactions returns the counter of the nftables transactions that this Network has made. These transactions change only the
-// Network's own table.
+// Transactions returns the counter of this Network's nftables transactions. The Service proxy uses the counter to ignore these
+// transactions, because they never change the proxy's table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
 // Has reports whether ip belongs to the pod network of the cluster.
@@ -368,8 +368,8 @@ func (n *Network) Run(ctx context.Context) error {
 	return n.save()
 }
 
-// due reports whether reconcile must run. It also checks the IP forwarding setting and the desired host ports, because both can
-// change without a netlink event.
+// due reports whether reconcile must run. Netlink events do not cover every change, so due also polls the IP forwarding setting and
+// the desired host ports.
 func (n *Network) due(lastSync time.Time) bool {
 	if n.changes.take() || n.now().Sub(lastSync) >= resyncInterval {
 		return true

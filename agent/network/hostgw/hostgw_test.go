@@ -177,8 +177,8 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a second pod that starts concurrently. Its Pods method calls other() once, during the first call in
-// which Network.mu is not locked.
+// racingAddresses simulates a race with a second pod. Its Pods method lists the pods, calls other() to start the second pod, and
+// returns the outdated list. This happens only once, and only while Network.mu is unlocked.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network

@@ -609,11 +609,11 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a check that fails if packets from s still reach pod p. The check sends a packet and expects no reply. To give
-// the pod time to reply, it waits for a second query that goes directly to the pod's IP. The pod answers packets in order.
+// misses returns a check that packets from s no longer reach pod p. The check sends a packet and fails if a reply arrives.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
+		// The pod answers packets in order. So if it received the packet above, it replies to s before it answers this query.
 		if _, err := h.queryUDP(p.ip + ":53"); err != nil {
 			return err
 		}

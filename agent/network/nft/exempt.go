@@ -9,8 +9,10 @@ type Exempt struct {
 	count uint32
 }
 
-// Flush commits the transaction of c and increments e.count. The transaction must change something, because only then does the
-// kernel increment its own counter. Otherwise, [Exempt.Generation] could miss a change by another program.
+// Flush commits the transaction of c and increments e.count.
+//
+// The transaction must change something. The kernel does not count a transaction without changes, so e.count would become too high.
+// [Exempt.Generation] could then miss a change by another program.
 func (e *Exempt) Flush(c *Conn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -239,7 +239,7 @@ func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	if k.ip.RouteReplace(r) == nil {
 		return nil
 	}
-	r.Src = nil // retry without a source address: behind NAT, the node's address is not a local one
+	r.Src = nil // retry without a source address: on a node behind NAT, no local interface has that address
 	return k.ip.RouteReplace(r)
 }
 

@@ -32,8 +32,8 @@ type frontend struct {
 type backend struct {
 	endpoints []netip.AddrPort
 	affinity  time.Duration
-	// unreachable is true if the Service has lost an endpoint because that endpoint's node is unreachable. Only then does the
-	// proxy delete stale TCP conntrack entries, because finding them is expensive.
+	// unreachable is true if the Service has lost an endpoint because that endpoint's node is unreachable. It makes the proxy search
+	// for stale conntrack entries even for a TCP frontend. The search is expensive, so normally only UDP frontends trigger it.
 	unreachable bool
 }
 
@@ -63,7 +63,7 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 			continue
 		}
 		add(anyClient, port.NodePort, false)
-		if s.ExternalLocal || c.IsPod == nil { // a node without a pod network does not forward packets
+		if s.ExternalLocal || c.IsPod == nil { // without a pod network, external clients reach only local endpoints
 			add(externalClient, port.NodePort, true)
 		}
 	}

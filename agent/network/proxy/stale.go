@@ -10,9 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead to a removed endpoint. The
-// kernel remembers such a handshake for two minutes. During that time, a new connection from the same source port would also go
-// to the removed endpoint.
+// staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead to a removed endpoint.
+//
+// Unanswered handshakes matter because conntrack keeps them for two minutes. During that time, a new connection from the same source
+// port would also go to the removed endpoint.
 type staleFilter struct {
 	*Proxy
 	// local has the machine's addresses.
