@@ -76,8 +76,8 @@ const addressCheckInterval = 2 * time.Second
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
-		// Use only the default route's address. During a network outage, localaddr.Own might return the address of a container
-		// bridge.
+		// The advertised address belongs to the default route, so look for a new address only on that route. During a network
+		// outage, localaddr.Own might return the address of a container bridge.
 		find = localaddr.Routed
 	}
 	for wake.Sleep(ctx, addressCheckInterval) {

@@ -92,8 +92,8 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers filters the possible witnesses for the node at guardAddress, in place. It removes those on the coordinator's
-// machine, because they share the coordinator's network faults. It removes none if the node itself is on that machine.
+// independentMembers removes the members that run on the coordinator's machine, in place. They are useless as witnesses, because
+// they share the coordinator's network faults. If the node to check (guardAddress) also runs on that machine, all members stay.
 func independentMembers(members []membership.Member, guardAddress string, local func(address string) bool) []membership.Member {
 	if local(guardAddress) {
 		return members

@@ -117,8 +117,8 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision at which the previous coordinator became active. It is set after that coordinator's etcd lease has
-	// certainly expired.
+	// ended identifies the previous coordinator to which freeAt applies. It is the revision of that coordinator's recordKey, and is
+	// set once its etcd lease has certainly expired.
 	ended int64
 	// freeAt is the time by which the previous coordinator has certainly stopped serving. Compare it with cfg.Now().
 	freeAt time.Duration

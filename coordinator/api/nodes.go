@@ -231,11 +231,10 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings stops tracking the earlier pod instances that may still run on a deleted node. It does so only for the pods
-// of Deployments.
+// deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new pod waits for them.
 //
-// A pod without an owner keeps its old binding until a user releases the pod. Such a pod may still be running behind a network
-// partition, and its replacement would have the same name.
+// A pod without an owner keeps its old binding until a user accepts the risk of a second instance. The old instance may still be
+// running, and its replacement would have the same name.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {

@@ -62,8 +62,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
-		// Some pods must not run a second time. Their stored status can miss a start if the agent lost its data directory, or if
-		// the store was restored from a snapshot. In these cases, assume that the pod has started.
+		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have started before. The stored status may
+		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)

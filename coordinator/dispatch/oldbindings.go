@@ -40,8 +40,8 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	return old, nil
 }
 
-// deleteOldBindings deletes the records of bindings that have ended. The processes of their pods must have exited, because the
-// deletion allows waiting fenced pods to start.
+// deleteOldBindings deletes the records of bindings that have ended. Call it only after the processes of these bindings have exited,
+// because fenced pods may start as soon as the records are gone.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn

@@ -20,8 +20,8 @@ const maxChunkBytes = 1 << 20
 // SIGTERM.
 const drainDelay = time.Second
 
-// draining reports whether it is too early to tell the agent to stop the pod. The delay lets Services stop sending traffic first.
-// It lasts for drainDelay, but at most a quarter of the grace period. A timer then wakes the session.
+// draining reports whether the request to stop a pod must be delayed, so that Services can first stop sending traffic to the pod.
+// The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session when the delay ends.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
 	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {

@@ -194,8 +194,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// Load the node's bindings that have ended. They are never sent as assignments in this session, so the agent will not start
-	// their pods again.
+	// Load the node's old bindings, so that handleStatuses can delete those that the agent does not report. This is safe because the
+	// session never assigns an old binding, so the agent cannot start its pod later.
 	if s.unreportedOldBindings, err = d.oldBindings(s); err != nil {
 		return err
 	}

@@ -29,8 +29,8 @@ type pendingStatus struct {
 	from   *session
 }
 
-// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if the store view is
-// older than the status's binding.
+// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if v is too old to contain
+// the status's binding.
 func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
@@ -62,8 +62,8 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final, so it wins over other statuses of the same epoch. But keep the session that sent the newer
-	// status. The older session may be closed, which would make the write to the store fail.
+	// A Stopped status is final, so it wins over other statuses of the same epoch. The field "from" always comes from the newer
+	// status, because the older status's session may be closed. A write for a closed session would fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -135,7 +135,8 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	// Once the agent has reported all its pods, any old binding that it did not report has no running pod.
+	// Complete means that the agent has now reported all its pods. The old bindings that it did not report have no processes left,
+	// so delete them.
 	if batch.GetComplete() {
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.unreportedOldBindings))); err != nil {
 			return err

@@ -34,8 +34,8 @@ type backend struct {
 	spec.Endpoint
 	// unreachable is true if the pod is unready only because its node does not respond.
 	unreachable bool
-	// lastResort is true if the pod is unreachable but may still be healthy. The fault may be in the coordinator's own network. A
-	// Service uses such pods if it has no ready pods.
+	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
+	// Unreachable or its failover is frozen. The pod may then be healthy, because the fault may be in the coordinator's own network.
 	lastResort bool
 }
 

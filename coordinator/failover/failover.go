@@ -35,13 +35,13 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the longest normal delay of the leader loop. If a delay is longer, the leader adds the whole delay to the
-	// time that it waits for lease renewals.
+	// MaxLoopLag is the longest normal delay of the leader loop. After a longer delay, nodes get extra time to renew their leases.
+	// The extra time equals the delay.
 	MaxLoopLag = 250 * time.Millisecond
 	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
-	// reconnectWait is how long a new leader waits for an agent to reconnect, unless a check of the node's guard shows a problem.
-	// Agents retry within 5 s. The wait starts again whenever another node reconnects.
+	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again
+	// whenever another node reconnects. It ends early if a check of the node's guard shows a failure.
 	reconnectWait = 5 * time.Second
 	// reconnectWaitPerNode is added to reconnectWait for each disconnected node, because TLS handshakes compete for CPU time.
 	reconnectWaitPerNode = 5 * time.Millisecond
@@ -51,8 +51,8 @@ const (
 	maxReconnectGrace = 10 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
-	// AnswerTTL limits how long a witness's answer is used. Every answer expires after 1.5 × AnswerTTL. While failover is frozen,
-	// a witness that could not reach a node is asked again only after AnswerTTL.
+	// AnswerTTL is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
+	// applies only while failover is frozen. Any witness's answer expires after 1.5 × AnswerTTL.
 	AnswerTTL = 10 * time.Second
 	// lossWindow is the period over which lost nodes are counted to decide whether to freeze failover.
 	lossWindow = time.Minute

@@ -925,8 +925,11 @@ func TestTimingDescribesCurrentOutage(t *testing.T) {
 	}
 }
 
-// The test checks three properties with random signals. Pods never leave a node that renews on time or is AgentDown. Pods never
-// move while failover is frozen. A second call of Decide with the same signals changes nothing.
+// This test disconnects and reconnects nodes at random, with random answers from guards and witnesses. It checks that:
+//   - Pods stay on a node that renews its lease on time.
+//   - Pods stay on a node whose agent has been down for less than Input.AgentGrace.
+//   - No pod moves while failover is frozen.
+//   - A second call of Decide at the same time makes the same decisions.
 func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "nodes")

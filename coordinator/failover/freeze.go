@@ -109,13 +109,13 @@ func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	return n.confirmed || current
 }
 
-// confirmedNow reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these
-// is enough:
+// confirmedNow reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these is
+// enough:
 //   - The node's guard answers, or its port refuses the connection. Both show that the network works.
-//   - A quorum of witnesses cannot reach the node.
+//   - At least half of the possible witnesses cannot reach the node.
 //
-// The quorum is half of the Ready nodes in other zones (Signals.Domain). If there are none, it is half of all Ready nodes. In a
-// large cluster, only some nodes are asked. The quorum is then half of those that responded, but at least half of maxWitnesses.
+// The possible witnesses are the Ready nodes in other zones (Signals.Domain), or all Ready nodes if no other zone has one. If there
+// are more than maxWitnesses, half of the answers are enough, but at least half of maxWitnesses must confirm.
 func (t *Tracker) confirmedNow(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true

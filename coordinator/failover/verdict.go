@@ -65,8 +65,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	grace := n.reconnectGrace(s, in)
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
 	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
-	// A failed node becomes Ready again only after it renews its lease. An open session is not enough, because it may be stale.
-	// n.lastSeen does not prove a renewal either, because awaitReconnect also sets it.
+	// A Lost or AgentDown node must renew its lease to become Ready again. An open session or a recent n.lastSeen is no proof of a
+	// renewal: the session may be stale, and awaitReconnect also sets n.lastSeen.
 	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
 	switch {
 	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:

@@ -47,7 +47,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		// The index is empty, so all pods will be loaded. The keys in store.Pods are enough to find their names.
+		// The index has no pods yet. Every pod has a record in store.Pods, so this first family is enough to find all pod names.
 		list = list[:1]
 	}
 	pods := changedNames(v, s.View, list...)

@@ -9,10 +9,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves automatically.
+// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
 //
-// The pod's current failover class decides whether it may move. A pod also needs consent if its class changed to "fenced" after
-// it was bound. Its old instance started without a fence, and so does not stop by itself.
+// A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not bound as
+// "fenced". Such a pod keeps running after the node's lease has expired.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {

@@ -122,9 +122,8 @@ type choice struct {
 	move      *failover.Move
 }
 
-// txn returns the transaction that writes the new binding. The transaction fails if the pod, its old binding or the new node's
-// NodeInfo was changed or deleted. When a fenced pod leaves a lost node, c.extraTxn adds the condition that the lost node's lease
-// is still sealed.
+// txn returns the transaction that writes the new binding. The transaction fails if the pod, its current binding or the new node's
+// NodeInfo has changed. It also includes c.extraTxn (see mayLeave).
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, DataDirID: c.dataDirID}

@@ -210,8 +210,8 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 			t.mu.Lock()
 			check.responded = responded
 			if responded >= witnesses && !frozen {
-				// All chosen witnesses have responded. Reports from earlier checks may still claim that the node is alive. Drop
-				// those reports, because they would only delay the verdict.
+				// All witnesses of this check have responded. Drop the reports from earlier checks that say that the node is alive.
+				// These outdated reports would delay the verdict Lost.
 				maps.DeleteFunc(check.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
 			}
 			t.mu.Unlock()

@@ -43,7 +43,8 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 		case p.Deleting():
 			ending, ends = append(ending, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case p.RunsOnce() && p.Binding != nil:
-			// A pod with restartPolicy Never must not move to another node. It may have started since its agent last reported.
+			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
+			// run. Even a Pending pod may have started since its agent last reported.
 			if !t.restoring {
 				t.failLost(p, extraTxn)
 			}

@@ -31,9 +31,10 @@ type termState struct {
 	nextCheck    int                       // index of the node at which checkNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the last view of the store that reconcile fully processed, or nil if work remains. The field "due" is when
-	// reconcile must run again, even if the store has not changed.
-	reconciled  *store.View
+	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view of the store that the last
+	// call of reconcile used. It is nil if work remains, for example after a failed write.
+	reconciled *store.View
+	// due is the monotonic time at which reconcile must run again, even if the store is unchanged.
 	due         time.Duration
 	deployments map[string]deploymentMemo // by Deployment UID
 	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
@@ -115,8 +116,8 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 // The first argument is the monotonic time at which the loop woke up. The second is how much later than planned that was.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Read the clock after the cache. When the cache first shows a sealed lease, the leader starts waiting for that lease to
-	// expire. An earlier start time would make the wait too short.
+	// Read the clock after the cache. If v shows a newly sealed lease, the wait for its expiry starts at this time. With a time from
+	// before the seal, the wait would end too early and a fenced pod could run twice.
 	now := t.cfg.Now()
 	lag += now - woke
 	t.index.Update(v)

@@ -347,8 +347,8 @@ func (l *Leases) Run(ctx context.Context) error {
 	return nil
 }
 
-// observe handles a lease record from the store. If the leader has asked to seal the lease, the coordinator stops acknowledging
-// renewals. observe then stores how long the lease remains valid, and retries on errors. This also applies to leases that were
+// observe handles a lease record from the store. If the leader has asked to seal the lease, observe stops the acknowledgement of
+// renewals. It then stores how long the lease remains valid, and retries that write on errors. It also seals leases that were
 // granted before this coordinator restarted.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name

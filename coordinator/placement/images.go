@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked limits a shortcut for rare images. If at most this many nodes have a pod's images, the scheduler examines
-	// those nodes first.
+	// maxPreranked defines when a pod's images are rare: at most this many nodes have all of them. To save time, the scheduler ranks
+	// these few nodes before it searches the other nodes.
 	maxPreranked = 256
 )
 
@@ -135,8 +135,8 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 
 // nextUnvisited returns the best rank that a node in s.unvisited can have, or false if no node is left.
 //
-// If few nodes have the pod's images, they are skipped, because preferImages has already ranked them. The other nodes would have
-// to pull an image, so the returned rank includes that cost.
+// For rare images (see maxPreranked), preferImages has already put the nodes that have the images into s.visited. nextUnvisited then
+// considers only the nodes that lack an image, and adds the cost of the image pull to the rank.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

@@ -40,8 +40,8 @@ func (c *counter) add(node int32) {
 	c.total++
 }
 
-// term is an affinity or anti-affinity term of pods that are already placed. Pods with equal terms share one value. It affects
-// the placement of each new pod that it matches.
+// term is an affinity or anti-affinity term of pods that are already placed. It affects the placement of each new pod that it
+// matches. Equal terms of different pods are stored only once.
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology

@@ -19,8 +19,8 @@ type Need uint8
 
 // The node features that a pod may need.
 const (
-	// Images means that the node accepts containers that specify an image. A node without RunImages ignores the image, and runs
-	// the container's command as a host program.
+	// Images means that the node accepts containers that specify an image. The node uses the image only if it also has the feature
+	// RunImages.
 	Images Need = 1 << iota
 	// Mounts means that containers get mount namespaces.
 	Mounts

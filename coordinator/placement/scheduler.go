@@ -155,8 +155,10 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter returns the reason why a pod does not fit on a node, if any. findInQueue never tries a rejected node again for the same
-// search, unless the reason was Pod.ExcludeNode. A rule that can accept the node later must use scheduler.scan.
+// filter returns the reason why a pod does not fit on a node, if any.
+//
+// findInQueue drops a rejected node from the search permanently, unless the reason is Pod.ExcludeNode. If you add a rule under which
+// a rejected node can fit later, make search.scans return true for the pods with that rule.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why

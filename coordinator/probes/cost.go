@@ -38,8 +38,9 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
-// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since
-// the latest attempt arrived. If it exceeds 2 × max(period, longest attempt) + idleSlack, AttemptsPerMinute is 0.
+// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since the
+// latest attempt arrived. If quiet exceeds 2 × max(period, longest attempt) + idleSlack, the probe counts as stopped and
+// AttemptsPerMinute is 0.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured, total := 0, time.Duration(0)

@@ -583,8 +583,8 @@ func (s *Subscription) Close() {
 	delete(s.t.subs, s)
 }
 
-// drop takes a removed probe out of the watcher's queue. It is called if the watcher has never received that probe. Without it,
-// removed probes would pile up in the queue of a stalled watcher.
+// drop takes a removed probe out of the watcher's queue, so that removed probes do not pile up while a watcher is stalled. Call it
+// only for a probe that the watcher has never received.
 func (s *Subscription) drop(e *entry) {
 	if !s.changed[e] {
 		return

@@ -127,8 +127,8 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// Send only reports that have changed. The field Ago, the time since the restart, always changes. So it holds the
-		// restart's timestamp during the comparison, and gets its real value afterwards.
+		// Send only reports that have changed. The field Ago grows all the time, so it would make every report look changed. For the
+		// comparison, Ago therefore contains the fixed time of the restart.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {

@@ -317,7 +317,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 		switch {
 		case g.counted(now, p) && counted <= d.Max:
 			g.set(now, p, true)
-		case g.counted(now, p): // the limit is exceeded, so even a pod that is already counted must wait
+		case g.counted(now, p): // more than d.Max pods count against the limit, so this pod must wait
 		case counted < d.Max:
 			counted++
 			g.set(now, p, true)

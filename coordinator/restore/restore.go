@@ -169,9 +169,9 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
-// SpareOthers reports whether agents should keep running the pods that are not assigned to them. This is the case after a
-// snapshot is restored, until the replacements for those pods are ready. Agents always stop fenced pods that are not assigned to
-// them.
+// SpareOthers reports whether agents should keep running the pods that are not assigned to them. After a restore, such pods may have
+// started after the snapshot was taken. They keep serving until their replacements are ready. Fenced pods are an exception: agents
+// always stop them if they are not assigned.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced

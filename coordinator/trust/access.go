@@ -34,7 +34,8 @@ const (
 	write
 	// administer is the class of methods that need a user with the role admin.
 	administer
-	// nodesOnly is the class of methods that need a node's certificate. It must be declared after the constants for user roles.
+	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than administer, because a user may
+	// call all classes up to the class of the user's role.
 	nodesOnly
 )
 

@@ -50,7 +50,7 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			f := m.Descriptor().Fields().ByName(name)
 			switch {
 			case f == nil || !m.Has(f) || f.Message() != nil:
-			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // a caller can send any number
+			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
 			default:
 				attrs = append(attrs, slog.Any(string(name), m.Get(f).Interface()))

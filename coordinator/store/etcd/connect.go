@@ -101,7 +101,8 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 		}
 	}
 	if c.Cert != "" {
-		// Reload the files for each handshake, so that a renewed certificate needs no restart.
+		// Load the files now to report errors early. Each handshake loads them again, so that a renewed certificate needs no
+		// restart.
 		if _, err := tls.LoadX509KeyPair(c.Cert, c.Key); err != nil {
 			return out, fmt.Errorf("--etcd-cert %s, --etcd-key %s: %w", c.Cert, c.Key, err)
 		}
