@@ -78,7 +78,7 @@ func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	// The extra second is the dial timeout.
+	// The failures have stopped if there was none for 2 s. Wait 1 s longer, because a dial takes that long to time out.
 	return v.lastFailure.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.lastFailure) > calm+time.Second
 }
 

@@ -103,8 +103,8 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 	return sum, pids
 }
 
-// attempts returns the total number of probe attempts. It is correct only if no probe's result has ever changed, because each
-// probe's counter restarts when the result changes.
+// attempts returns the total number of probe attempts. It counts only the attempts since each probe's result last changed, so the
+// caller must keep the results stable.
 func (c *Cluster) attempts() (sum int) {
 	c.t.Helper()
 	var list struct {

@@ -62,7 +62,7 @@ spec:
 
 	filler := filepath.Join(dir, "filler")
 	fill(t, filler)
-	// These pods are scheduled before the agent notices the full disk.
+	// Create pods before the agent notices the full disk. The scheduler may still choose node-2, but they must end up on node-1.
 	c.Apply(pod("a", "") + pod("b", "") + pod("c", "") + pod("d", ""))
 	took := c.Eventually(60*time.Second, "all pods run", func() bool { return c.running("app=web", 5) })
 	t.Logf("all pods run %v after they were applied, with node-2's disk full", took.Round(10*time.Millisecond))

@@ -67,12 +67,12 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	// checks the metric.
 	served := map[string]bool{"muster_scraper_certificate_not_after_timestamp_seconds": true}
 	var missing []string
-	// The failover histograms appear only after the first failover.
 	defer func() {
 		if len(missing) > 0 {
 			t.Errorf("named by docs/monitoring.md and not served: %v", missing)
 		}
 	}()
+	// Poll, because the failover histograms appear only after the first failover.
 	c.Eventually(30*time.Second, "what the page names is served", func() bool {
 		for _, name := range []string{"coordinator", "node-1"} {
 			for _, m := range metricServed.FindAllStringSubmatch(c.scrape(name), -1) {

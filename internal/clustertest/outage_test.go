@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// outages lists how long the coordinator is cut off in each round of the test. The first outage is shorter than the lease, the
-// second is slightly longer, and the third is much longer.
+// outages lists how long the coordinator is cut off from the network, with one entry per round of the test. For comparison, the
+// lease lasts 10 s. A normal run uses only the first three entries, and "make soak" uses all of them.
 var outages = []time.Duration{
 	5 * time.Second, 13 * time.Second, 25 * time.Second, 60 * time.Second, 8 * time.Second,
 	11 * time.Second, 15 * time.Second, 20 * time.Second,

@@ -186,8 +186,8 @@ spec:
 	return p
 }
 
-// answers returns the results of the named pod's latest queries to the other pods. It returns an error unless the queries
-// certainly started after the given time.
+// answers returns the results of the named pod's latest queries to the other pods. It returns an error if the queries may have
+// started before the given time.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)

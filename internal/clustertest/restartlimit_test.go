@@ -49,7 +49,8 @@ func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
 		return n
 	}
 	ready := func(p *Pod) bool { return p.Ready() }
-	// Ignore restarts during startup, which can happen on a busy machine.
+	// The map "before" gets each pod's restart count after startup. Only later restarts count, because a busy machine can cause
+	// restarts during startup.
 	before, ever := map[string]int{}, map[string]bool{}
 	restarted := func(p *Pod) bool { return p.Restarts() > before[p.Metadata.Name] }
 	atMostHalf := func() bool {

@@ -69,7 +69,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Muster("delete", "secret", "s")
 	before := c.sleeping(fast)
 
-	// A graceful shutdown would extend the leases. After SIGKILL, fenced pods have only their normal lease of 10 s.
+	// Use SIGKILL, so that fenced pods keep their normal lease of 10 s. A graceful shutdown would extend the leases.
 	p := c.Process("coordinator")
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)

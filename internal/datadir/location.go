@@ -62,6 +62,6 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	ids = slices.Compact(ids) // a virtual NIC and a hot-plugged physical NIC can have the same MAC address
+	ids = slices.Compact(ids) // keep the ID stable if a hot-plugged NIC shares a virtual NIC's MAC address
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }

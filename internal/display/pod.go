@@ -91,11 +91,11 @@ func PodStatus(p *musterv1.Pod) string {
 	if s := initStatus(p); s != "" {
 		word = s
 	}
-	if r := p.GetStatus().GetReason(); r != "" { // an evicted pod is not Completed, even if it exited with 0
+	if r := p.GetStatus().GetReason(); r != "" { // for example, show Evicted even if the containers exited with 0
 		word = r
 	}
 	if p.GetNode() == "" && p.GetStatus().GetPhase() <= musterv1.PodPhase_POD_PHASE_PENDING {
-		word = "Pending" // containers are only created after the pod has a node
+		word = "Pending" // the pod has no node yet, so the state of its containers is meaningless
 	}
 	for _, c := range p.GetStatus().GetConditions() {
 		// A new pod also has the reason Unschedulable until the scheduler has processed it, so ignore the reason for the first 2 s.

@@ -100,8 +100,8 @@ func (l Incarnation) UsesOtherDataDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether the machine has certainly rebooted between l and the newer m. A reboot kills all pods. The result is
-// true if l and m have the same data directory and machine, but different boot IDs.
+// EndedBy reports whether the newer m looks like l after a reboot, which kills all pods. This is the case if both have the same
+// data directory and machine, but different boot IDs. A clone of the machine can look the same; see MinRebootTime.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.DataDirID == m.DataDirID && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }

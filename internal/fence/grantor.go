@@ -105,7 +105,7 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	}
 	next := Record{State: Open, Grantor: g.self, Session: h.Session, Incarnation: h.Incarnation, TTL: g.ttl}
 	if same {
-		// Pods may still have deadlines based on the previous session's longer TTL.
+		// Keep the previous session's TTL if it is longer, because running pods may still have deadlines based on that TTL.
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
 		g.open = false // the previous session must not renew while the new lease record is being written
@@ -168,8 +168,11 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 }
 
 // LowerTTL returns a lease record that lowers the stored TTL, such as ShutdownTTL, to the configured TTL. The argument is the
-// longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if no session is
-// open, or if the stored TTL is already low enough. It also returns false while the higher TTL is still needed.
+// longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if:
+//   - no session is open;
+//   - this coordinator has extended the lease for its own shutdown;
+//   - the stored TTL is already low enough;
+//   - a pod may still run for longer than the configured TTL.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
 	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
@@ -230,7 +233,7 @@ func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision > g.revision {
 		g.seen = now
 	}
-	// Compare with >=, because Observe may already have stored rec in g.rec.
+	// Recognize a record from Extend by its long TTL. That TTL may equal g.rec.TTL, because Observe may have seen the write first.
 	g.extended = g.extended || g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL)
 	g.rec, g.revision = rec, revision
 }

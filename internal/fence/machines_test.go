@@ -356,7 +356,8 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	if !s.Unreliable(now) {
 		t.Error("the node is not the last choice for placement")
 	}
-	// A node that has reopened its sealed lease twice is not quarantined if that was more than QuarantineWindow ago.
+	// Old failures must not count against a node. In this second case, a node loses its lease and reconnects twice within 4 s.
+	// The third seal comes more than QuarantineWindow later, so it must not block the node from reconnecting.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
 		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))

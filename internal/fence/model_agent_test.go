@@ -347,7 +347,7 @@ func (s *sup) arm(at time.Duration) {
 			s.killing = true
 			late := w.between(0, KillLead*9/10)
 			if n.clock()-s.killAt > 10*ms || w.calm {
-				late = 0 // the timer expired while the machine was suspended
+				late = 0 // kill immediately if the timer expired during a suspend, or if the faults have stopped
 			}
 			w.at(w.now+late, s.die)
 		}

@@ -92,7 +92,7 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 		s.stage = ended
 		return Step{Action: Refuse}
 	case sharedDeadline == 0:
-		// The slot belongs to another binding. Kill the pod now, and do not write to the slot.
+		// The agent has given the pod's slot in shared memory to another binding. Kill the pod now, and do not write to the slot.
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:

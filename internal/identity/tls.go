@@ -77,8 +77,8 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // agentLabelLength is the length of the unique prefix that each agent adds to AgentServerName in a TLS handshake, without the dot.
 const agentLabelLength = 32
 
-// agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The label is derived from the private
-// key so that others cannot compute it from the certificate, which is public.
+// agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The coordinator uses this name to give
+// priority to the handshakes of known agents. The label is derived from the private key, so other clients cannot compute it.
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {

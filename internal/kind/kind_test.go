@@ -27,7 +27,7 @@ func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	}
 }
 
-// Each kind has a key prefix in the store. This test also checks that muster's internal data does not use the same prefix.
+// This test also fails if a kind has the same Family as one of muster's internal records, because Decode then returns the wrong type.
 func TestEveryKindSurvivesTheStore(t *testing.T) {
 	codec := wire.Codec{Kinds: Records()}
 	for _, k := range All() {

@@ -84,7 +84,7 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 		switch {
 		case m.encoding():
 			codes.emit(JSON{"operator": map[bool]string{true: "In", false: "NotIn"}[r.In], "values": nil})
-		case isInit && c.RestartPolicy == "": // this container must not have restartPolicyRules at all; validation reports that
+		case isInit && c.RestartPolicy == "": // skip the checks below, because validation rejects any rule in such a container
 		case !m.has("exitCodes"):
 			codes.fail("", spec.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":

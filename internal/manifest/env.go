@@ -87,7 +87,7 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	missing := *fieldPath == ""
 	if ref.Field("apiVersion", &version) && version != "" && version != "v1" {
 		ref.fail("apiVersion", spec.NotSupported, version, `supported values: "v1"`)
-		*fieldPath = "" // the path can't be validated if its API version is unknown
+		*fieldPath = "" // clear the path to skip its validation, which knows only the paths of v1
 	}
 	if missing {
 		ref.fail("fieldPath", spec.Required, nil, "")

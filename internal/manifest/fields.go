@@ -150,8 +150,9 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource reports whether sourcePath names a volume's unsupported source, and hostPath names that volume's hostPath.path.
-// Validation reports a missing hostPath for such a volume. The caller drops that misleading error.
+// isVolumeSource reports whether two error paths belong to the same volume. sourcePath must name the volume's source, such as nfs,
+// and hostPath must end in ".hostPath.path". If a source is unsupported, validation also reports a missing hostPath. The caller
+// uses isVolumeSource to drop that misleading second error.
 func isVolumeSource(sourcePath, hostPath string) bool {
 	volume, ok := strings.CutSuffix(hostPath, ".hostPath.path")
 	rest, of := strings.CutPrefix(sourcePath, volume+".")

@@ -92,9 +92,9 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 		return nil, fmt.Errorf("%s: byte %d is not UTF-8: a manifest is YAML or JSON in UTF-8", source, at)
 	}
 	var objects []Object
+	text := io.Reader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff"))))
 	// Make sure that the text ends with a newline. Otherwise, the YAML reader loses a last line that is exactly as long as the
 	// read buffer.
-	text := io.Reader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff"))))
 	if !bytes.HasSuffix(data, []byte("\n")) {
 		text = io.MultiReader(text, strings.NewReader("\n"))
 	}

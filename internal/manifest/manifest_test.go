@@ -463,7 +463,7 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
 		old.Spec.Volumes, pod.Spec.Volumes = withValidFileKinds(old.Spec.Volumes), withValidFileKinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
-		if len(found) == 0 { // for some fields, only clearing is forbidden, so try the reverse update
+		if len(found) == 0 { // an update may set some fields but must not clear them, so try the reverse update
 			found = spec.ValidatePodUpdate(&pod, &old)
 		}
 		if len(found) != 1 || PodForm.fields()[keys.ReplaceAllString(found[0].Path, "")] == 0 {

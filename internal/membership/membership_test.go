@@ -663,7 +663,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	}
 	start := time.Now()
 	for {
-		// Poll with ping. The Member method can return n1 before c is able to send pings.
+		// Wait until member "c" can ping n1. Polling the Member method is not enough, because it can return n1 earlier.
 		if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
 			break
 		}

@@ -33,8 +33,8 @@ const (
 	// An incoming TCP connection carries the sender's member list. Its data is limited to streamBase bytes, plus streamPerMember
 	// bytes for each member that the receiver knows.
 	//
-	// This limit does not keep a new member from joining a large cluster. The new member receives the list over an outgoing
-	// connection, which has no limit.
+	// A new member knows few members, but can still join a large cluster. It receives the list over an outgoing connection,
+	// which has no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond

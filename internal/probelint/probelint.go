@@ -96,7 +96,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		// The timeout may equal a period of up to 1 s, because Kubernetes allows no shorter timeout.
+		// The timeout should be shorter than the period. They may be equal at 1 s or less, because 1 s is the minimum in Kubernetes.
 		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second {
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),

@@ -298,7 +298,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if checkSubdomain(name) == "" { // use only valid names; Kubernetes also accepts invalid ones here
+		if checkSubdomain(name) == "" { // skip invalid names, which a pod may list here, as in Kubernetes
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 // DefaultCapabilities are the capabilities of a container that runs as root, unless it drops them. A non-root container starts
-// with only the capabilities in its AddCapabilities. It can gain the default capabilities by executing a privileged program.
+// with only the capabilities in its AddCapabilities. It can gain the default capabilities by executing a setuid root program.
 var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",

@@ -24,8 +24,8 @@ type RestartLimit struct {
 	Window time.Duration
 	// Min is the smallest replica count to which the limiter applies. It is between 3 and 10000, and defaults to 3.
 	Min int32
-	// ReleaseAfter is how long restarts stay deferred. The restarts then proceed one by one. ReleaseAfter is between 1 s and 24
-	// h, and defaults to 10 min.
+	// ReleaseAfter is how long restarts stay deferred before they proceed one by one. It is between 1 s and 24 h, and defaults
+	// to 10 min.
 	ReleaseAfter time.Duration
 }
 

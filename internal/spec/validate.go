@@ -345,7 +345,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 			c.probesAndHooks(p, k, s.TerminationGrace)
 			continue
 		}
-		// An init container that is not a sidecar must not have probes or hooks, so their content is not validated.
+		// Of the init containers, only sidecars may have probes and hooks. Reject them here without checking their content.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
 				c.add(p+"."+kind.String()+"Probe", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")

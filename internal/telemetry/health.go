@@ -58,7 +58,7 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 		case err = <-results[i]:
 		case <-ctx.Done():
 			err = fmt.Errorf("no answer within %v", checkTimeout)
-			if len(results[i]) > 0 { // this check has finished; an earlier check used up the time
+			if len(results[i]) > 0 { // this check has finished, and only another check was too slow
 				err = <-results[i]
 			}
 		}

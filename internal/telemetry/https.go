@@ -117,8 +117,8 @@ func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 func (h *HTTPS) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		// ServeTLS needs no file names, because the TLS config provides the certificate.
 		limited := (&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(h.cfg.Listener)
+		// ServeTLS needs no file names, because the TLS config provides the certificate.
 		if err := h.server.ServeTLS(limited, "", ""); !errors.Is(err, http.ErrServerClosed) {
 			return fmt.Errorf("https on %s: %w", h.cfg.Listener.Addr(), err)
 		}

@@ -13,8 +13,8 @@ import (
 // initArg is the argument that runs a test binary as a host's init process.
 const initArg = "muster-test-host"
 
-// The test binary also runs as PID 1 of each simulated host. There it must not run the tests, which would create hosts
-// recursively. Checking for this in init means that test packages need no TestMain.
+// Each simulated host runs the test binary as its PID 1. That process must call simhost.Init instead of running the tests. This
+// init function makes the call, so test packages need no TestMain.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
 		os.Exit(simhost.Init(os.Args[2]))
