@@ -35,8 +35,8 @@ const (
 	moveTimeout = time.Minute
 	// podBatchSize is how many pods of each failover class the test starts at a time.
 	podBatchSize = 5
-	// staleWriteWindow is how long the test waits after a node has recovered. If an old pod instance still runs there, it writes
-	// to its journal file during this time, and so the test detects it.
+	// staleWriteWindow is how long the test waits after a node has recovered, to detect old pod instances that still run there. It
+	// must exceed slowWriteInterval, the interval at which a running instance appends a line to a file.
 	staleWriteWindow = 500 * time.Millisecond
 	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
 	pollInterval = 10 * time.Millisecond
@@ -370,7 +370,7 @@ func (f *failover) waitReady(ctx context.Context, pods int) error {
 			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
 		}
 		for _, p := range f.pods {
-			if len(pending) == 0 { // reading all journals is expensive, so wait until the other checks pass
+			if len(pending) == 0 { // reading a file for every pod is expensive, so do it only if all checks so far have passed
 				if err := p.journal.read(); err != nil {
 					return "", err
 				}
@@ -407,8 +407,8 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 	return nodes[r.IntN(len(nodes))]
 }
 
-// speedUpWrites makes each pod of a node append a line to its journal file every fastWriteInterval. The pods keep this interval
-// even if they move to another node. The returned function restores the normal interval.
+// speedUpWrites makes the pods of a node write to their journal files every fastWriteInterval, so that the test notices even a short
+// overlap of two instances. The pods keep this interval after a move. The returned function restores the normal interval.
 func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -518,7 +518,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
-	// If old pod instances are still running on the restored node, give them time to write to their journals.
+	// Check whether old pod instances still run on the restored node. Every running instance regularly appends a line to a file, so
+	// wait long enough for such a line to appear.
 	if !wake.Sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

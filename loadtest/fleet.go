@@ -245,8 +245,8 @@ type fleet struct {
 	tokens []string
 	// metrics reads the metrics of an external coordinator. It is nil if the metrics are unavailable.
 	metrics *metricsClient
-	// needsCleanup means that the test must delete its objects from an external cluster. It is set only after checkExternal has
-	// found no existing objects with the same names. This protects the objects of other tests.
+	// needsCleanup means that the test must delete its objects from an external cluster. It stays false until checkExternal has found
+	// no name conflicts, so that the cleanup never deletes the objects of another test.
 	needsCleanup bool
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
@@ -317,8 +317,8 @@ func (f *fleet) run(ctx context.Context) error {
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release := func() {}
-	// Pause the garbage collector, because it can delay lease renewals. Late renewals cause store writes, and the test expects
-	// none in the steady state.
+	// In a FleetTest, pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and that test
+	// expects no writes in the steady state.
 	if f.job.Churn {
 		release = pauseGC()
 	}

@@ -44,8 +44,8 @@ type churnStats struct {
 	Cuts int
 	// Settled is the time from when the test stopped replacing pods until all pods were assigned.
 	Settled time.Duration
-	// The results of the test steps that roll out a Deployment and simulate lost nodes; see ChurnResult. These fields are 0 if
-	// the test did not start the coordinator itself.
+	// These fields are the results of the Deployment rollout and of the simulated loss of nodes; see ChurnResult. They are 0 for an
+	// external coordinator.
 	RolloutPods, Lost, MovedPods int
 	RolloutTime, MoveTime        time.Duration
 }
@@ -235,7 +235,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *churnStats) erro
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			// Skip the nodes that are reserved for loseNodes. They have no guard, so even a brief disconnection would make them Lost.
+			// Skip the nodes that loseNodes will disconnect later. Their guards appear dead, so even a brief disconnection would make
+			// these nodes Lost.
 			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut()
 			out.Cuts++
 		}

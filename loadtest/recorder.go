@@ -145,8 +145,8 @@ func (r *recorder) end(at time.Time) {
 	r.to = r.nanos(at)
 }
 
-// result stops the recording and returns the totals of the measurement window. If a probe never ran, its lag is measured from the
-// time "latest".
+// result stops the recording and returns the totals of the measurement window. If a probe never ran, result assumes that its first
+// attempt was due at the given time.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()

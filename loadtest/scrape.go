@@ -155,8 +155,8 @@ func (e *exporter) stop() {
 	<-e.ended
 }
 
-// freeAddress returns an unused loopback address and port for blackbox_exporter. It avoids 127.0.0.1, because another process
-// could take the port there before the exporter starts. Instead, it derives an IP address from the PID.
+// freeAddress returns an unused loopback address and port for blackbox_exporter. It derives the IP address from the PID. On the
+// shared address 127.0.0.1, another process could take the port before the exporter starts.
 func freeAddress() (string, error) {
 	pid := os.Getpid()
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.98.%d.%d:0", pid>>8&0xff, pid&0xff))

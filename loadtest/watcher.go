@@ -146,8 +146,8 @@ func (w *watcher) sample(s *IngestSample) {
 	w.recent.Reset()
 }
 
-// times summarizes how long verdict changes took to reach the watcher since the last reset, in ms. If a change has not arrived
-// yet, its delay so far is used, but only if that delay exceeds the median.
+// times summarizes how long verdict changes took to reach the watcher since the last reset, in ms. It also includes slow changes that
+// have not arrived yet: those whose delay so far exceeds the median.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

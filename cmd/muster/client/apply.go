@@ -349,9 +349,9 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// checkServerFields checks fields in the manifest that only the server may set, such as metadata.uid. A value that differs from the
-// live object is ignored with a warning. A different node name or owner is an error, because the user would expect it to take
-// effect.
+// checkServerFields checks the manifest for fields that only the server may set, such as metadata.uid. If such a field differs from
+// the live object, it returns a warning. For spec.nodeName and metadata.ownerReferences it returns an error instead, unless x.lenient
+// is set. Users expect these two fields to take effect.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil

@@ -53,7 +53,7 @@ func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 	violation := func(field, description, why string) *errdetails.BadRequest_FieldViolation {
 		return &errdetails.BadRequest_FieldViolation{Field: field, Description: description, Reason: why}
 	}
-	// Do not change this text. The client must also recognize it in errors from older and newer coordinators.
+	// This is a copy of spec.ReplaceHint. Do not change it: clients look for this text in errors from coordinators of any version.
 	const hint = "; delete it first, or apply with --replace"
 	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
 	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")

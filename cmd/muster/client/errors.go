@@ -51,8 +51,8 @@ func reportedIf(failed bool) error {
 	return nil
 }
 
-// wrapPodNotFound is like wrapNotFound, but for calls in which NotFound can refer to either the pod or a container. It looks up
-// the pod, and replaces the error only if that lookup fails.
+// wrapPodNotFound replaces a NotFound error with one that names the pod. NotFound can also mean that only a container is missing, so
+// wrapPodNotFound first looks up the pod. If the lookup succeeds, it returns err unchanged.
 func wrapPodNotFound(ctx context.Context, c *client, namespace, name string, err error) error {
 	if reason.Of(err) == reason.NotFound {
 		if _, podErr := podKind.get(ctx, c, namespace, name); podErr != nil {

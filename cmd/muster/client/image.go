@@ -335,7 +335,7 @@ func (r *imageRun) sendArchive(ctx context.Context, node string, archive io.Read
 	if err != nil {
 		return nil, err
 	}
-	// If Send fails, the call has ended and CloseAndRecv has its result.
+	// Ignore errors from Send. They only mean that the RPC has ended, and CloseAndRecv then returns the real result.
 	for m := (&musterv1.ImportImagesRequest{Node: node}); stream.Send(m) == nil; {
 		part := make([]byte, archivePartBytes)
 		n, err := io.ReadFull(archive, part)

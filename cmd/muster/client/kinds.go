@@ -137,7 +137,7 @@ func (k *objectType) get(ctx context.Context, c *client, namespace, name string)
 func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int64, error) {
 	if k.declared != nil {
 		objects, revision, err := listAll[kind.Message](ctx, c, k.declared, k.request(q))
-		// The API can't filter lists of events and nodes by name.
+		// Filter by name here, because the API can't do that for lists of events and nodes.
 		return slices.DeleteFunc(each(objects, k.item), func(i item) bool { return q.name != "" && i.name != q.name }), revision, err
 	}
 	items, revision, err := k.listFunc(ctx, c, q)

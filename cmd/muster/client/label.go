@@ -218,7 +218,7 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 	if len(changes) > 0 {
 		done := m.done
 		switch {
-		case m == annotationsField: // kubectl always prints "annotated"
+		case m == annotationsField: // like kubectl, print "annotated" even if nothing changed
 		case same:
 			done = "not " + m.done
 		case !set:

@@ -184,7 +184,7 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			}
 			if port.GetProtocol() == "UDP" {
 				udp = true
-				continue // a TCP port may have the same number
+				continue // keep looking: the Service may have a TCP port with the same number
 			}
 			found = true
 			if p.same {

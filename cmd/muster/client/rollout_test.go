@@ -30,7 +30,7 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 	f.site(func(d *musterv1.Deployment) {
 		d.Meta.Generation, d.Status = 2, &musterv1.DeploymentStatus{ObservedGeneration: 1}
 	})
-	// With --watch=false, the command prints only the current status.
+	// say sets the status of the Deployment and returns the output of "rollout status".
 	say := func(st *musterv1.DeploymentStatus) string {
 		t.Helper()
 		f.site(func(d *musterv1.Deployment) { d.Status = st })

@@ -321,7 +321,6 @@ func percent(v, whole int64) string {
 }
 
 // usageJSON is a measurement in the output of "top -o json". Unknown values are null.
-
 type usageJSON struct {
 	CPUCores    *float64 `json:"cpu_cores"`
 	MemoryBytes *int64   `json:"memory_bytes"`

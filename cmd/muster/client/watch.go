@@ -72,7 +72,7 @@ func (w *watcher) handle(ch change) error {
 		w.known[id] = true
 	}
 	switch {
-	case !ok && !had: // skip the object, unless it has just stopped matching --field-selector
+	case !ok && !had: // the object does not match --field-selector, and did not match before this change
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.item)

@@ -168,7 +168,7 @@ func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error 
 				return fmt.Errorf("stop process %d: %w", p.pid, err)
 			}
 		}
-		switch { // repeat, because a process may have forked just before it was stopped
+		switch { // loop until no new process is found, because a process may fork just before it is stopped
 		case len(stopped) == 0:
 			return fmt.Errorf("%s has no running processes", node)
 		case fresh == 0:

@@ -41,8 +41,8 @@ func bar(done float64, steps int) string {
 	return "[" + strings.Repeat("#", n) + strings.Repeat("-", width-n) + "]  "
 }
 
-// childCommand returns a hidden command that runs as a child process of a load test. The command converts its errors to plain
-// text, so that the CLI does not add hints for users to them.
+// childCommand returns a hidden command that runs as a child process of a load test. The command returns only the text of an error
+// and drops its type. Otherwise the CLI would add hints that are meant for users.
 func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,

@@ -66,8 +66,8 @@ func (h *Heap) BeginStartup(storeBytes int64) {
 	if err != nil || unix.Munmap(probe) != nil {
 		return
 	}
-	// Allocate a large buffer to grow the heap's address space. The heap keeps this range after the buffer is freed. Use a
-	// strings.Builder, because make() might zero the buffer and so touch every page.
+	// Request huge pages for the memory that the heap will use: allocate a large buffer, call madvise on it, and free it. The heap
+	// then reuses that address range. Use a strings.Builder, because make() might zero the buffer and so touch every page.
 	var reserve strings.Builder
 	reserve.Grow(size)
 	reserve.WriteByte(0)

@@ -22,9 +22,9 @@ const (
 
 // RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. This allowed delay is the timer slack.
 //
-// A new slack does not affect other existing threads, so RaiseTimerSlack sets it and then re-executes the program. When the
-// re-executed program calls RaiseTimerSlack, the call returns the original slack. If re-executing is impossible or unnecessary,
-// RaiseTimerSlack changes nothing and returns 0.
+// The slack is a per-thread setting. To apply it to all threads, RaiseTimerSlack sets it and then re-executes the program. In the
+// re-executed program, RaiseTimerSlack returns the original slack. If re-executing is impossible or unnecessary, it changes nothing
+// and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
