@@ -1196,8 +1196,8 @@ type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// If true, a missing Deployment is created. The flag also affects an existing Deployment. It keeps spec.replicas and
-	// the template's kubectl.kubernetes.io/restartedAt annotation, unless the request sets them.
+	// If true, a missing Deployment is created. In addition, an existing Deployment keeps two values if the request omits
+	// them: spec.replicas and the template's kubectl.kubernetes.io/restartedAt annotation.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`

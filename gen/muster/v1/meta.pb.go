@@ -23,9 +23,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ChangeType is the type of a watch event. A client can resume a watch from the revision of an event. It then receives
-// all later changes, possibly with duplicates. Events before SYNCED have revision 0, so resuming from them restarts the
-// watch from the beginning. WatchEndpoints and WatchProbes differ: they always start with all matching objects.
+// ChangeType is the type of a watch event.
+//
+// A client can resume a watch from the revision of an event. It then receives all later changes, possibly with
+// duplicates. Events before SYNCED have revision 0, so resuming from them restarts the watch from the beginning.
+// WatchEndpoints and WatchProbes cannot resume: they always start with all matching objects.
 type ChangeType int32
 
 const (

@@ -307,8 +307,8 @@ type NodeFacts struct {
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
 	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
-	// Why the node can't run images, and how to fix that. It is empty if the node can run images, or if they are turned
-	// off with the --images flag.
+	// Why the node can't run images, and how to fix that. It is empty if there is no problem, or if the agent's --images
+	// flag turns images off.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
 	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If it must be shortened,
 	// images that no pod needs are dropped first.
@@ -1236,7 +1236,8 @@ type NodeLease struct {
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
 	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	// If true, the node's agent may not open a new session until the lease has expired and the node's pods have had time to move.
+	// If true, the coordinator rejects new sessions from the node until 5s after the lease expires, so that the node's
+	// pods have time to move. The leader sets this if it must seal the node's lease repeatedly within a short time.
 	Barred bool `protobuf:"varint,9,opt,name=barred,proto3" json:"barred,omitempty"`
 	// An ID of the agent's data directory, or empty if unknown. The ID changes when the machine reboots or the directory
 	// is copied.

@@ -1908,8 +1908,8 @@ type ContainerPort struct {
 	Number int32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// "TCP" (default) or "UDP".
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// The node's port that is forwarded to this port, from 1 to 65535. Zero means no host port. With host_network, zero
-	// selects the value of the field "number".
+	// The node's port that is forwarded to this port, from 1 to 65535, or 0 for none. If the pod uses host_network, it
+	// defaults to the container's port number.
 	HostPort      int32 `protobuf:"varint,4,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3809,9 +3809,9 @@ type MovePodRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, a pod with the failover class "stay" is moved off a lost node, even though its old instance may still be
-	// running. The flag also overrides the other causes of SECOND_INSTANCE_RISK. A pod with restartPolicy Never is then
-	// marked as Failed instead of being moved.
+	// If true, the call proceeds even if an old instance of the pod may still be running, and does not fail with
+	// SECOND_INSTANCE_RISK. For example, it moves a pod with the failover class "stay" off a lost node. If such a pod has
+	// restartPolicy Never, it is marked as Failed instead of being moved.
 	AcceptRisk    bool `protobuf:"varint,3,opt,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

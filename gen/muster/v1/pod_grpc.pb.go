@@ -51,9 +51,9 @@ type PodServiceClient interface {
 	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
 	// the invalid fields.
 	CreatePod(ctx context.Context, in *CreatePodRequest, opts ...grpc.CallOption) (*CreatePodResponse, error)
-	// Replaces a pod's labels and annotations. A few spec fields can change, but only while they have their default
-	// value: image_pull_secrets, disable_service_links, image_pull_policy, termination_message_path and
-	// termination_message_policy. Any other change fails with InvalidArgument.
+	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
+	// exception, an update may set these fields if they still have their default value: image_pull_secrets,
+	// disable_service_links, image_pull_policy, termination_message_path and termination_message_policy.
 	UpdatePod(ctx context.Context, in *UpdatePodRequest, opts ...grpc.CallOption) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(ctx context.Context, in *DeletePodRequest, opts ...grpc.CallOption) (*DeletePodResponse, error)
@@ -254,9 +254,9 @@ type PodServiceServer interface {
 	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
 	// the invalid fields.
 	CreatePod(context.Context, *CreatePodRequest) (*CreatePodResponse, error)
-	// Replaces a pod's labels and annotations. A few spec fields can change, but only while they have their default
-	// value: image_pull_secrets, disable_service_links, image_pull_policy, termination_message_path and
-	// termination_message_policy. Any other change fails with InvalidArgument.
+	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
+	// exception, an update may set these fields if they still have their default value: image_pull_secrets,
+	// disable_service_links, image_pull_policy, termination_message_path and termination_message_policy.
 	UpdatePod(context.Context, *UpdatePodRequest) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(context.Context, *DeletePodRequest) (*DeletePodResponse, error)

@@ -523,11 +523,12 @@ type FailoverPhases struct {
 	Detect *durationpb.Duration `protobuf:"bytes,1,opt,name=detect,proto3" json:"detect,omitempty"`
 	// The time from the end of the detect phase until the leader reached its verdict about the pod's old node.
 	Confirm *durationpb.Duration `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
-	// The time until the old instance was guaranteed to be dead. It is 0 for the failover class "fast".
+	// The time from the end of the confirm phase until the old instance was certainly dead. It is 0 for the failover
+	// class "fast".
 	Fence *durationpb.Duration `protobuf:"bytes,3,opt,name=fence,proto3" json:"fence,omitempty"`
 	// The time from the end of the fence phase until the new binding was written.
 	Place *durationpb.Duration `protobuf:"bytes,4,opt,name=place,proto3" json:"place,omitempty"`
-	// The time until the new node's agent received the pod.
+	// The time from when the new binding was written until the new node's agent received the pod.
 	Deliver *durationpb.Duration `protobuf:"bytes,5,opt,name=deliver,proto3" json:"deliver,omitempty"`
 	// The time from when the new node's agent received the pod until the containers were running.
 	Start *durationpb.Duration `protobuf:"bytes,6,opt,name=start,proto3" json:"start,omitempty"`

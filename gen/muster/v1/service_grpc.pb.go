@@ -352,8 +352,8 @@ type EndpointsServiceClient interface {
 	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
 	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
-	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
-	// details.
+	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the Service is created.
+	// Invalid input fails with InvalidArgument and BadRequest details.
 	UpdateEndpoints(ctx context.Context, in *UpdateEndpointsRequest, opts ...grpc.CallOption) (*UpdateEndpointsResponse, error)
 	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).
 	DeleteEndpoints(ctx context.Context, in *DeleteEndpointsRequest, opts ...grpc.CallOption) (*DeleteEndpointsResponse, error)
@@ -440,8 +440,8 @@ type EndpointsServiceServer interface {
 	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
 	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
-	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
-	// details.
+	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the Service is created.
+	// Invalid input fails with InvalidArgument and BadRequest details.
 	UpdateEndpoints(context.Context, *UpdateEndpointsRequest) (*UpdateEndpointsResponse, error)
 	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).
 	DeleteEndpoints(context.Context, *DeleteEndpointsRequest) (*DeleteEndpointsResponse, error)

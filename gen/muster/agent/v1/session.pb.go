@@ -1035,8 +1035,8 @@ type UsageBatch struct {
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// The number that identifies each container. A container uses the number of its liveness probe, which is assigned
-	// even if there is no such probe. See Assignment.first_probe_handle.
+	// The number that identifies each container: the handle of its liveness probe. Every container has this handle, even
+	// if it has no liveness probe. See Assignment.first_probe_handle.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
 	// The CPU usage in millionths of a core, plus 1. The value 0 means "unknown".
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
@@ -1656,9 +1656,9 @@ type Assignments struct {
 	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// If true, the agent keeps running pods that are not assigned to it. It still stops such pods if they are fenced. The
-	// flag is set after a restore, because the snapshot may assign a running pod to a different node. The coordinator
-	// clears the flag when the pods are ready on their assigned nodes.
+	// If true, the agent does not stop pods that are missing from its assignments, unless they are fenced. The
+	// coordinator sets this after a snapshot is restored, because the snapshot may assign a running pod to a different
+	// node. It clears the flag when all pods with the failover class "fast" are ready.
 	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1757,8 +1757,8 @@ type Assignment struct {
 	Restarts map[string]int32 `protobuf:"bytes,7,rep,name=restarts,proto3" json:"restarts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Whether the pod has finished in this epoch. The agent must not start it again, even if its local state is gone.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
-	// Whether the pod has restartPolicy Never and may already have started in this epoch. If the agent has no local state
-	// for such a pod, it reports the pod as failed.
+	// Whether the pod has restartPolicy Never and may already have started in this epoch. Such a pod must not run twice.
+	// If the agent has no local state for it, the agent reports it as failed and does not start it.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
 	// Whether the restart limiter applies to the pod. If true, the agent needs permission to restart the pod after a
 	// liveness failure. The permission arrives in a RestartGuards message.
@@ -1936,8 +1936,9 @@ type RestartGuard struct {
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
-	// The interval between two deferred restarts of a Deployment's pods while the agent is disconnected. The range is 1s
-	// to 24h, and the default is 10min.
+	// How long the agent waits before it performs a deferred restart without permission. This applies only while the
+	// agent is disconnected. It then restarts one pod per Deployment in each such interval. The range is 1s to 24h, and
+	// the default is 10min.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2077,7 +2078,7 @@ type RestartWord struct {
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
 	// The time since the last restart that a liveness probe caused. It is unset if there has been no such restart.
 	RestartedAgo *durationpb.Duration `protobuf:"bytes,6,opt,name=restarted_ago,json=restartedAgo,proto3" json:"restarted_ago,omitempty"`
-	// Whether the liveness probe has succeeded since the latest restart.
+	// Whether the restarted containers have passed their liveness probes again. It is false if restarted_ago is unset.
 	Live          bool `protobuf:"varint,7,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4275,8 +4276,8 @@ type InteractRequest_Error struct {
 
 type InteractRequest_Taken struct {
 	// The number of stdin bytes that the agent acknowledges with this message. The coordinator may send at most 64 KiB
-	// of unacknowledged input. The agent can buffer that much, so it keeps reading the stream and notices a disconnect,
-	// even if the command ignores its input.
+	// of unacknowledged input, which fits into the agent's buffer. The agent can therefore keep reading the stream and
+	// notice a disconnect, even if the command ignores its input.
 	Taken uint32 `protobuf:"varint,6,opt,name=taken,proto3,oneof"`
 }
 
