@@ -124,7 +124,8 @@ type Tracker struct {
 	// isolatedAt is when the coordinator was last paused or cut off from most nodes, on the monotonic clock. If a node was silent
 	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
-	isolated   bool
+	// isolated is the latest result of isIsolated. It stays false until resumedUntil.
+	isolated bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
 	freezeReason  string

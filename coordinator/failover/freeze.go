@@ -14,36 +14,43 @@ import (
 // A mass loss means that more than a third of the Ready nodes, and at least three, were lost within lossWindow. Failover freezes:
 //
 //   - after a mass loss that leaves fewer than half of the nodes Ready,
-//   - after a mass loss that witnesses have not confirmed, and
-//   - while the coordinator reaches fewer than half of the other machines, and the unreachable ones have pods.
+//   - after a mass loss that witnesses have not confirmed,
+//   - while the coordinator is isolated (see isIsolated), if an Unreachable node has pods, and
+//   - while the coordinator reaches no other machine at all, if any node is lost.
 //
 // The freeze lasts until enough nodes return, witnesses confirm the loss, or a user resumes failover. It has no timeout, and
 // continues under a new leader.
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	recentlyReady, readyNow := 0, 0
-	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
-	hasPods, waiting := false, false // hasPods: a recently lost node has pods; waiting: an Unreachable node has pods
+	recent := map[string]bool{} // recently lost nodes, including those whose pods have already moved
+	recentHavePods, unreachableHavePods := false, false
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
 		if n.verdict == spec.VerdictReady {
 			readyNow++
 		}
-		waiting = waiting || s.HasPods && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
-		gone := n.verdict == spec.VerdictLost && !n.staleVerdict || n.staleVerdict && t.lostAtFreeze[s.Node]
+		if n.verdict == spec.VerdictUnreachable && n.notReady && s.HasPods && !s.Local {
+			unreachableHavePods = true
+		}
+		isLost := n.verdict == spec.VerdictLost
+		if n.staleVerdict { // the node has no current verdict, so it counts only if it caused the current freeze
+			isLost = t.lostAtFreeze[s.Node]
+		}
 		switch {
-		case gone && n.lastReady >= 0 && t.countsAsRecent(s.Node, n, in.Now):
+		case !n.wasReady():
+		case isLost && t.countsAsRecent(s.Node, n, in.Now):
 			recent[s.Node] = true
-			hasPods = hasPods || s.HasPods
+			recentHavePods = recentHavePods || s.HasPods
 			recentlyReady++
-		case n.lastReady >= 0 && n.lastReady >= in.Now-lossWindow:
+		case n.lastReady >= in.Now-lossWindow:
 			recentlyReady++
 		}
 	}
 	if t.lostAtFreeze != nil {
 		recentlyReady = max(recentlyReady, t.readyAtFreeze)
 	}
-	massLoss := hasPods && isMassLoss(len(recent), recentlyReady)
+	massLoss := recentHavePods && isMassLoss(len(recent), recentlyReady)
 	confirmed := true
 	if massLoss {
 		for i := range in.Nodes {
@@ -65,7 +72,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 			len(recent), recentlyReady, readyNow)
 	case massLoss && !confirmed:
 		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
-	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
+	case t.isolated && unreachableHavePods,
+		t.isolated && in.reachable == 0 && len(lost) > 0:
 		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed",
 			in.reachable, in.machines)
 	}
@@ -84,6 +92,9 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 }
 
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
+
+// isIsolated reports whether the coordinator reaches fewer than half of the other machines. Its own network may then have failed.
+func isIsolated(in *Input) bool { return 2*in.reachable < in.machines }
 
 // Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
 // lossWindow. Only nodes that are lost after that period can cause a new freeze.

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// observeFleet records the latest observations of all nodes and updates t.isolated. The coordinator is isolated if it reaches
-// fewer than half of the other machines. The result is true if the coordinator was isolated and has now reached a node again.
+// observeFleet records the latest observations of all nodes and updates t.isolated. It reports whether the coordinator was
+// isolated and has now reached a node again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
 	for i := range in.Nodes {
@@ -23,11 +23,11 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		case inTime, s.Guard == GuardRefused, s.Guard == GuardAgentDown, s.Guard == GuardNothingLeft:
 			in.machines++
 			in.reachable++
-		case n.lastReady >= 0 && (n.verdict != spec.VerdictLost || t.countsAsRecent(s.Node, n, in.Now)):
+		case n.wasReady() && (n.verdict != spec.VerdictLost || t.countsAsRecent(s.Node, n, in.Now)):
 			in.machines++
 		}
 	}
-	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
+	t.isolated = in.Now >= t.resumedUntil && isIsolated(in)
 	// Treat a long pause of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
 	if t.isolated || in.LoopLag > MaxRenewalAge {
 		t.isolatedAt = in.Now

@@ -57,6 +57,9 @@ type node struct {
 	confirmed        bool          // true once the node's loss is confirmed; see Tracker.confirmed
 }
 
+// wasReady reports whether this leader has ever considered the node Ready.
+func (n *node) wasReady() bool { return n.lastReady >= 0 }
+
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
 // other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
