@@ -51,9 +51,9 @@ const (
 	maxReconnectGrace = 10 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
-	// AnswerTTL is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
-	// applies only while failover is frozen. Any witness's answer expires after 1.5 × AnswerTTL.
-	AnswerTTL = 10 * time.Second
+	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
+	// applies only while failover is frozen. Any witness's answer expires after 1.5 × AskAgainAfter.
+	AskAgainAfter = 10 * time.Second
 	// lossWindow is the period over which lost nodes are counted to decide whether to freeze failover.
 	lossWindow = time.Minute
 	// flapCount is how many times a node must be lost within flapWindow to count as flapping. A flapping node is the last choice

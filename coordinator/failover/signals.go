@@ -41,10 +41,10 @@ type Witness struct {
 
 // Reusable reports whether this report can be used instead of asking the witness again. That is the case if the report is recent
 // and the witness could not reach the node.
-func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AnswerTTL }
+func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AskAgainAfter }
 
 // Expired reports whether the witness's answer is too old to be used.
-func (w *Witness) Expired(now time.Duration) bool { return now-w.At >= AnswerTTL*3/2 }
+func (w *Witness) Expired(now time.Duration) bool { return now-w.At >= AskAgainAfter*3/2 }
 
 // Silent reports whether the witness reached neither the agent nor the guard.
 func (w *Witness) Silent() bool { return !w.AgentAnswered && !w.Guard.answered() }

@@ -182,7 +182,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	// While failover is frozen, many nodes are checked, each by many witnesses. To reduce the load, do not ask a witness again
 	// while its last report is still valid.
 	if frozen {
-		q.Round = int(now / failover.AnswerTTL)
+		q.Round = int(now / failover.AskAgainAfter)
 		for member, w := range check.witnesses {
 			q.Answered[member] = w.Reusable(now)
 		}
