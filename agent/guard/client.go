@@ -62,7 +62,7 @@ type Client struct {
 	mu   sync.Mutex
 	conn *net.UnixConn
 	info Info
-	rec  supervisor.SupervisorRecord
+	rec  supervisor.ProcessRecord
 	page *supervisor.MappedPage
 }
 
@@ -88,7 +88,7 @@ func (c *Client) ensure(ctx context.Context) error {
 			return err
 		}
 		// Either no guard is running, or it is stuck. Kill a stuck guard, because its file lock would keep a new guard from starting.
-		if rec, rerr := supervisor.ReadIdentity(filepath.Join(c.cfg.DataDir, guardFile)); rerr == nil && rec.Alive() {
+		if rec, rerr := supervisor.ReadProcessRecord(filepath.Join(c.cfg.DataDir, guardFile)); rerr == nil && rec.Alive() {
 			if kerr := rec.Kill(); kerr != nil {
 				return kerr
 			}
@@ -144,7 +144,7 @@ func (c *Client) connect(ctx context.Context) error {
 	pid, e1 := strconv.Atoi(f[0])
 	start, e2 := strconv.ParseUint(f[1], 10, 64)
 	node, e3 := strconv.Atoi(f[3])
-	rec := supervisor.SupervisorRecord{PID: pid, StartTime: start, BootID: supervisor.BootID()}
+	rec := supervisor.ProcessRecord{PID: pid, StartTime: start, BootID: supervisor.BootID()}
 	if err := errors.Join(e1, e2, e3); err != nil || !rec.Alive() {
 		conn.Close()
 		return errors.New("guard: unexpected response " + strconv.Quote(reply))
@@ -346,7 +346,7 @@ func (c *Client) Close() error {
 
 // Stop sends SIGTERM to the data directory's guard, if any, and waits for it to exit. If ctx is done first, Stop sends SIGKILL.
 func Stop(ctx context.Context, dataDir string) error {
-	rec, err := supervisor.ReadIdentity(filepath.Join(dataDir, guardFile))
+	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
 	if err != nil || !rec.Alive() {
 		return nil
 	}

@@ -56,10 +56,10 @@ type server struct {
 	lock   int
 	page   int
 	mem    *supervisor.MappedPage
-	self   supervisor.SupervisorRecord
+	self   supervisor.ProcessRecord
 
 	mu     sync.Mutex
-	agent  supervisor.SupervisorRecord
+	agent  supervisor.ProcessRecord
 	listen net.Listener
 	// listenAddr is the address as it was configured. The listener's Addr method may return the same address in another form.
 	listenAddr string
@@ -133,7 +133,7 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.self = supervisor.SupervisorRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID(), Version: supervisor.Version}
+	s.self = supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID(), Version: supervisor.Version}
 	if s.page, err = openPage(liveSupervisors()); err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 // pod describes a pod and its supervisor, as stored in the data directory. The supervisor may be dead.
 type pod struct {
 	supervisor.PodRecord
-	sup supervisor.SupervisorRecord
+	sup supervisor.ProcessRecord
 }
 
 // podCache caches the result of readPods.
@@ -214,7 +214,7 @@ func readPods() (pods []pod, complete bool) {
 	return pods, complete
 }
 
-func liveSupervisors() (alive []supervisor.SupervisorRecord) {
+func liveSupervisors() (alive []supervisor.ProcessRecord) {
 	pods, _ := readPods()
 	for i := range pods {
 		if pods[i].sup.Alive() {
@@ -430,7 +430,7 @@ func (s *server) register(pid, start string, loopback bool, listen string) (stri
 	if err != nil {
 		return "", errors.New("start: want a number")
 	}
-	agent := supervisor.SupervisorRecord{PID: n, StartTime: ticks, BootID: supervisor.BootID()}
+	agent := supervisor.ProcessRecord{PID: n, StartTime: ticks, BootID: supervisor.BootID()}
 	if !agent.Alive() {
 		return "", errors.New("no such agent")
 	}
@@ -448,7 +448,7 @@ func (s *server) register(pid, start string, loopback bool, listen string) (stri
 	return "ok " + pidText(s.self) + " " + s.listen.Addr().String() + " " + strconv.Itoa(s.number), nil
 }
 
-func pidText(r supervisor.SupervisorRecord) string {
+func pidText(r supervisor.ProcessRecord) string {
 	return strconv.Itoa(r.PID) + " " + strconv.FormatUint(r.StartTime, 10)
 }
 

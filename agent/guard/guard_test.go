@@ -82,9 +82,9 @@ func query(addr string) (fence.GuardStatus, error) {
 	return fence.ParseGuardStatus(string(line))
 }
 
-func identity(t *testing.T, dir string) supervisor.SupervisorRecord {
+func identity(t *testing.T, dir string) supervisor.ProcessRecord {
 	t.Helper()
-	rec, err := supervisor.ReadIdentity(filepath.Join(dir, "guard"))
+	rec, err := supervisor.ReadProcessRecord(filepath.Join(dir, "guard"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func record(t *testing.T, dir, name string, proc *exec.Cmd) {
 	uid, epoch, _ := strings.Cut(name, "-")
 	n, _ := strconv.ParseInt(epoch, 10, 64)
 	rec := supervisor.PodRecord{UID: uid, Epoch: n}
-	sup := supervisor.SupervisorRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID()}
+	sup := supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID()}
 	if err := rec.Write(pod); err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 
 // openPage opens the shared memory that contains the lease deadlines. If a running supervisor already has this memory open,
 // openPage reuses it. Otherwise openPage creates the memory.
-func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
+func openPage(sups []supervisor.ProcessRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
 			return fd, nil
@@ -37,7 +37,7 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 
 // pageOf opens the shared memory from which a supervisor reads its lease deadline. It returns a file descriptor, or -1 if the
 // supervisor has no such memory. It uses /proc/PID/fd, so it works even if the supervisor is suspended.
-func pageOf(s supervisor.SupervisorRecord) int {
+func pageOf(s supervisor.ProcessRecord) int {
 	dir := "/proc/" + strconv.Itoa(s.PID) + "/fd"
 	d, err := os.Open(dir)
 	if err != nil {

@@ -24,7 +24,7 @@
 // The pod's directory DATA/pods/UID-EPOCH contains:
 //
 //	pod                     the PodRecord, written by the agent before it starts the supervisor
-//	supervisor              the SupervisorRecord
+//	supervisor              the supervisor's ProcessRecord
 //	lock                    locked by the supervisor for its whole lifetime
 //	sock                    the supervisor's socket
 //	fenced                  created when the lease expires

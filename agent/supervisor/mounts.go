@@ -279,8 +279,8 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 		}
 	}
 	// Ignore these errors, because a later step also creates missing mount points. EXDEV means that a symlink leads out of the volume.
-	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} {
-		if errors.Is(err, left) {
+	for _, ignored := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} {
+		if errors.Is(err, ignored) {
 			return nil
 		}
 	}

@@ -32,7 +32,7 @@ const (
 	upperDir        = "upper"
 )
 
-// maxRecord limits the size in bytes of a stored PodRecord, SupervisorRecord or ContainerRecord.
+// maxRecord limits the size in bytes of a stored PodRecord, ProcessRecord or ContainerRecord.
 const maxRecord = 64 << 10
 
 // PodRecord is a supervisor's configuration. The agent writes it to PodFile.
@@ -103,8 +103,8 @@ type MemoryDir struct {
 	Size int64
 }
 
-// SupervisorRecord identifies a process, even if its PID is reused. Despite the name, the process may also be a guard or an agent.
-type SupervisorRecord struct {
+// ProcessRecord identifies the process of a supervisor, a guard or an agent, even if its PID is reused.
+type ProcessRecord struct {
 	PID int
 	// StartTime is in clock ticks since the boot (field 22 of /proc/PID/stat).
 	StartTime uint64
@@ -286,7 +286,7 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 }
 
 // Write atomically writes the record to path.
-func (s *SupervisorRecord) Write(path string) error {
+func (s *ProcessRecord) Write(path string) error {
 	var l recordWriter
 	l.int("pid", int64(s.PID))
 	l.int("start", int64(s.StartTime))
@@ -297,23 +297,23 @@ func (s *SupervisorRecord) Write(path string) error {
 }
 
 // ReadSupervisorRecord reads SupervisorFile in dir.
-func ReadSupervisorRecord(dir string) (SupervisorRecord, error) {
-	return ReadIdentity(filepath.Join(dir, SupervisorFile))
+func ReadSupervisorRecord(dir string) (ProcessRecord, error) {
+	return ReadProcessRecord(filepath.Join(dir, SupervisorFile))
 }
 
-// ReadIdentity reads the SupervisorRecord at path.
-func ReadIdentity(path string) (SupervisorRecord, error) {
+// ReadProcessRecord reads the ProcessRecord at path.
+func ReadProcessRecord(path string) (ProcessRecord, error) {
 	r, err := readRecord(path)
 	if err != nil {
-		return SupervisorRecord{}, err
+		return ProcessRecord{}, err
 	}
-	return SupervisorRecord{
+	return ProcessRecord{
 		PID: int(r.int("pid")), StartTime: uint64(r.int("start")), BootID: r["boot"], Fence: r["fence"], Version: int(r.int("version")),
 	}, nil
 }
 
 // Alive reports whether a process with this boot ID, PID and start time exists and is not a zombie.
-func (s *SupervisorRecord) Alive() bool {
+func (s *ProcessRecord) Alive() bool {
 	if s.PID <= 0 || s.BootID != BootID() {
 		return false
 	}
@@ -398,13 +398,13 @@ func (r record) newerThan(o record) bool {
 }
 
 // Stopped reports whether the process exists and is suspended.
-func (s *SupervisorRecord) Stopped() bool {
+func (s *ProcessRecord) Stopped() bool {
 	st, err := ReadStat(s.PID)
 	return err == nil && st.StartTime == s.StartTime && s.BootID == BootID() && st.Stopped()
 }
 
 // Kill sends SIGKILL to the process. It does nothing if the process has exited, even if its PID was reused.
-func (s *SupervisorRecord) Kill() error {
+func (s *ProcessRecord) Kill() error {
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == unix.ESRCH {
 		return nil

@@ -179,11 +179,11 @@ func TestRecordDetectsPIDReuse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rec := supervisor.SupervisorRecord{PID: self, StartTime: st.StartTime, BootID: supervisor.BootID()}
+	rec := supervisor.ProcessRecord{PID: self, StartTime: st.StartTime, BootID: supervisor.BootID()}
 	if !rec.Alive() {
 		t.Error("this process is not alive")
 	}
-	for name, other := range map[string]supervisor.SupervisorRecord{
+	for name, other := range map[string]supervisor.ProcessRecord{
 		"start time": {PID: self, StartTime: st.StartTime + 1, BootID: rec.BootID},
 		"boot":       {PID: self, StartTime: st.StartTime, BootID: "another"},
 		"pid":        {PID: 1 << 22, StartTime: st.StartTime, BootID: rec.BootID},

@@ -183,7 +183,7 @@ func poll(t testing.TB, ctx context.Context, what string, cond func() bool) {
 }
 
 // supervisor reads the file in which the pod's supervisor stores its PID and version.
-func (b *fixture) supervisor() supervisor.SupervisorRecord {
+func (b *fixture) supervisor() supervisor.ProcessRecord {
 	b.t.Helper()
 	r, err := supervisor.ReadSupervisorRecord(filepath.Join(b.dir, "pods", b.ref.UID+"-7"))
 	if err != nil {

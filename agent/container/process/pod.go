@@ -27,7 +27,7 @@ type pod struct {
 	ready chan struct{}
 	err   error
 	rec   supervisor.PodRecord
-	sup   supervisor.SupervisorRecord
+	sup   supervisor.ProcessRecord
 
 	mu sync.Mutex
 	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
