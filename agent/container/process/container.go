@@ -181,12 +181,12 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	}
 	defer p.invalidate()
 	lifted := make(chan struct{})
-	killed := time.AfterFunc(grace, func() { // the supervisor sends SIGKILL when the grace period ends
+	liftTimer := time.AfterFunc(grace, func() { // the supervisor sends SIGKILL when the grace period ends
 		r.liftCPULimits(p, name)
 		close(lifted)
 	})
 	err = p.client.Stop(ctx, name, instance, max(grace, 0))
-	if !killed.Stop() {
+	if !liftTimer.Stop() {
 		<-lifted
 	}
 	if err != nil {
