@@ -17,9 +17,9 @@ const (
 	retryMax   = 30 * time.Second
 	// retryFenced is the retry delay for an action that was refused because the node's lease had expired or was about to.
 	retryFenced = 200 * time.Millisecond
-	// resync is the interval between extra readiness probes of an unready container. A change of the pod's state also triggers such
-	// a probe.
-	resync = time.Minute
+	// extraReadinessInterval is the interval between extra readiness probes of an unready container. A change of the pod's state
+	// also triggers such a probe.
+	extraReadinessInterval = time.Minute
 	// stopSlack is how long a container may keep running after its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
 	// maxText limits external text, such as errors and probe output, in a status or an event.
@@ -790,7 +790,7 @@ func (p *Plan) recheck(t time.Time) {
 // planProbes lists the probes that should run. It also triggers the readiness probes of unready containers (rule 5.5.1 of
 // docs/probes.md).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
-	trigger := m.changed || now.Sub(m.triggered) >= resync
+	trigger := m.changed || now.Sub(m.triggered) >= extraReadinessInterval
 	for sc, c := range m.inOrder(w) {
 		if c.Instance == nil || c.Instance.ID == "" {
 			continue
@@ -812,7 +812,7 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 				plan.Trigger = append(plan.Trigger, row)
 				m.triggered = now
 			}
-			plan.recheck(m.triggered.Add(resync))
+			plan.recheck(m.triggered.Add(extraReadinessInterval))
 		}
 	}
 	m.changed = false
