@@ -18,26 +18,26 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	var o overload
 	now := time.Unix(1000, 0)
 	// second simulates one second with 100 attempts, some of them late, and returns the overload reports.
-	second := func(late int, lag, period time.Duration) (unread []spec.ProbeLateness) {
+	second := func(late int, lag, period time.Duration) (reports []spec.ProbeLateness) {
 		for i := range 100 {
 			is := time.Duration(0)
 			if i < late {
 				is = lag
 			}
 			if stats, changed := o.begin(now, is, period); changed {
-				unread = append(unread, stats)
+				reports = append(reports, stats)
 			}
 			now = now.Add(10 * time.Millisecond)
 		}
-		return unread
+		return reports
 	}
-	var unread []spec.ProbeLateness
+	var reports []spec.ProbeLateness
 	for _, late := range slices.Concat(slices.Repeat([]int{0}, 20), slices.Repeat([]int{2}, 30), slices.Repeat([]int{0}, 30)) {
-		unread = append(unread, second(late, 1001*time.Millisecond, 10*time.Second)...)
+		reports = append(reports, second(late, 1001*time.Millisecond, 10*time.Second)...)
 	}
-	if len(unread) != 2 || !unread[0].Overloaded || unread[0].Late < 3 || unread[0].Started < 900 ||
-		unread[0].Max != 1001*time.Millisecond || unread[1].Overloaded {
-		t.Errorf("got %+v", unread)
+	if len(reports) != 2 || !reports[0].Overloaded || reports[0].Late < 3 || reports[0].Started < 900 ||
+		reports[0].Max != 1001*time.Millisecond || reports[1].Overloaded {
+		t.Errorf("got %+v", reports)
 	}
 	for name, c := range map[string]struct {
 		late        int
@@ -49,8 +49,8 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	} {
 		o = overload{}
 		for range 40 {
-			if unread := second(c.late, c.lag, c.period); len(unread) != 0 {
-				t.Errorf("%s: got %+v", name, unread)
+			if reports := second(c.late, c.lag, c.period); len(reports) != 0 {
+				t.Errorf("%s: got %+v", name, reports)
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 	const rows = 4 * MaxInFlight
 	var mu sync.Mutex
 	asked, failed := map[string]int{}, 0
-	var unread []spec.ProbeLateness
+	var reports []spec.ProbeLateness
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{
 			Attempt: func(ctx context.Context, _ *probe.Request) probe.Result {
@@ -86,7 +86,7 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 				defer mu.Unlock()
 				asked[id.PodUID]++
 			},
-			Overload: func(l spec.ProbeLateness) { unread = append(unread, l) }, StateChanged: func(spec.ProbeState) {},
+			Overload: func(l spec.ProbeLateness) { reports = append(reports, l) }, StateChanged: func(spec.ProbeState) {},
 			Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
@@ -112,7 +112,7 @@ func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 	if failed != 0 || len(asked) != rows || most-least > 2 || most > 45 {
 		t.Errorf("%d failed; %d rows were probed %d to %d times", failed, len(asked), least, most)
 	}
-	if len(unread) != 1 || !unread[0].Overloaded || unread[0].Late < 3 {
-		t.Errorf("got %+v", unread)
+	if len(reports) != 1 || !reports[0].Overloaded || reports[0].Late < 3 {
+		t.Errorf("got %+v", reports)
 	}
 }

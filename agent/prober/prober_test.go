@@ -237,7 +237,7 @@ func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 
 // The test adds 1,000 probes, as after an agent restart, and checks two things. The number of goroutines stays far below the number
 // of probes. The first attempts are spread evenly over one period (rule 11.4 of docs/probes.md).
-func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
+func TestAdoptedProbesAreSpreadAndShareGoroutines(t *testing.T) {
 	most := 0
 	var mu sync.Mutex
 	r := probing(t, time.Minute, func(context.Context, *probe.Request) probe.Result {

@@ -107,17 +107,17 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 		target.ID.Kind = spec.Readiness
 		r.Set(target)
 	})
-	var unread []spec.Result
+	var verdicts []spec.Result
 	for _, s := range r.states {
-		unread = append(unread, s.Verdict)
+		verdicts = append(verdicts, s.Verdict)
 	}
 	want := []spec.Result{spec.ResultFailure, spec.ResultSuccess, spec.ResultFailure, spec.ResultSuccess}
-	if len(unread) != len(want) {
-		t.Fatalf("reported %v, want %v: the initial value and each change", unread, want)
+	if len(verdicts) != len(want) {
+		t.Fatalf("reported %v, want %v: the initial value and each change", verdicts, want)
 	}
 	for i := range want {
-		if unread[i] != want[i] {
-			t.Errorf("reported %v, want %v", unread, want)
+		if verdicts[i] != want[i] {
+			t.Errorf("reported %v, want %v", verdicts, want)
 		}
 	}
 }
