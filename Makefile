@@ -87,7 +87,7 @@ mutants: ## check that the tests catch bugs injected into the probe rules and th
 
 .PHONY: fuzz
 fuzz: ## fuzz both HTTP probe implementations and compare their results (30s, or MUSTER_FUZZ)
-	go test -run '^$$' -fuzz FuzzBothWays -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probe
+	go test -run '^$$' -fuzz FuzzBothPaths -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probe
 
 .PHONY: bench
 bench: ## run the benchmarks

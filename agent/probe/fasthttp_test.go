@@ -174,8 +174,8 @@ func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
 	}
 }
 
-// FuzzBothWaysOfAnHTTPAttemptAgree checks that the HTTP client in fasthttp.go gives the same probe outcome and output as net/http.
-func FuzzBothWaysOfAnHTTPAttemptAgree(f *testing.F) {
+// FuzzBothPathsOfAnHTTPAttemptAgree checks that the HTTP client in fasthttp.go gives the same probe outcome and output as net/http.
+func FuzzBothPathsOfAnHTTPAttemptAgree(f *testing.F) {
 	for i, result := range responses {
 		f.Add(result, []byte{byte(i), 3, 200}, uint8(i))
 	}
@@ -310,13 +310,13 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// BenchmarkHTTP compares the cost of one attempt with muster's own HTTP client ("quick") and with net/http ("exact").
+// BenchmarkHTTP compares the cost of one attempt with muster's own HTTP client ("fast") and with net/http ("standard").
 func BenchmarkHTTP(b *testing.B) {
 	port := rawServer(b, responses[0], nil, hangs)
-	for _, way := range []string{"quick", "exact"} {
-		b.Run(way, func(b *testing.B) {
+	for _, path := range []string{"fast", "standard"} {
+		b.Run(path, func(b *testing.B) {
 			a := New(nil)
-			a.noFastPath = way == "exact"
+			a.noFastPath = path == "standard"
 			q := get(port, nil)
 			b.ReportAllocs()
 			for b.Loop() {
