@@ -31,17 +31,17 @@ func TestOnHostsCoordinatorNetworkOutageMovesNoPod(t *testing.T) {
 			c.Eventually(60*time.Second, "12 pods are ready", func() bool { return c.running("app=web", 12) })
 			before := c.instances("app=web")
 			for i := range max(3, rounds(t)) {
-				long := outages[i%len(outages)]
+				outage := outages[i%len(outages)]
 				c.net.Cut("coordinator")
-				time.Sleep(long)
+				time.Sleep(outage)
 				status := c.Muster("status")
 				c.net.Heal("coordinator")
 				took := c.Eventually(40*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == tc.nodes })
 				c.Throughout(6*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("app=web") == before })
-				if long > 5*time.Second && !strings.Contains(status, "FROZEN: this coordinator reaches 0 of 6 other machines") {
-					t.Errorf("after %v without a network the status is\n%s", long, status)
+				if outage > 5*time.Second && !strings.Contains(status, "FROZEN: this coordinator reaches 0 of 6 other machines") {
+					t.Errorf("after %v without a network the status is\n%s", outage, status)
 				}
-				t.Logf("round %d: %v without a network, all nodes Ready after %v", i+1, long, took.Round(time.Millisecond))
+				t.Logf("round %d: %v without a network, all nodes Ready after %v", i+1, outage, took.Round(time.Millisecond))
 			}
 			if moved := c.Muster("get", "failovers"); strings.Contains(moved, "web-") {
 				t.Errorf("pods have moved:\n%s", moved)
