@@ -3,7 +3,8 @@
 // lease. Each type of record has its own key prefix in the store, called a family.
 //
 // The package never writes to the store. fleet.go joins single objects, index.go keeps all of them up to date incrementally, and
-// status.go computes the status that users see.
+// status.go computes the status that users see. oldbinding.go and orphan.go find the pod instances that may still run under an
+// earlier binding or an earlier agent.
 package fleet
 
 import (
