@@ -33,10 +33,10 @@ func (o *options) configFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
 }
 
-// connectFlags adds --config, --context and --timeout.
+// connectFlags adds --config, --context and --timeout. The default of --timeout is the current value of o.timeout.
 func (o *options) connectFlags(cmd *cobra.Command) {
 	o.configFlags(cmd)
-	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "maximum duration of the command; 0 limits only individual requests")
+	cmd.Flags().DurationVar(&o.timeout, "timeout", o.timeout, "maximum duration of the command; 0 limits only individual requests")
 }
 
 func (o *options) namespaceFlag(cmd *cobra.Command) {

@@ -21,7 +21,8 @@ import (
 // week is the time to wait if --timeout is negative, as in kubectl.
 const week = 7 * 24 * time.Hour
 
-func waitCommand(o *options) *cobra.Command {
+func waitCommand(env cli.Env) *cobra.Command {
+	o := &options{env: env, timeout: 30 * time.Second} // not shared with other commands, whose --timeout defaults to 0
 	w, all := waitSpec{}, false
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
@@ -40,8 +41,6 @@ Except with create, -l and --all select the objects that exist when the command 
 			"  muster wait --for=create pod/web",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
-			case !cmd.Flags().Changed("timeout"):
-				o.timeout = 30 * time.Second
 			case o.timeout == 0:
 				w.once = true
 			case o.timeout < 0:
@@ -53,7 +52,7 @@ Except with create, -l and --all select the objects that exist when the command 
 	cmd.Flags().StringVar(&w.forWhat, "for", "", "condition to wait for (required)")
 	cmd.Flags().BoolVar(&all, "all", false, "select all objects of the type in the namespace")
 	o.objectFlags(cmd, completeObjects(o))
-	cmd.Flags().Lookup("timeout").Usage = "maximum time to wait; 0 checks once, negative waits a week (default 30s)"
+	cmd.Flags().Lookup("timeout").Usage = "maximum time to wait; 0 checks once, negative waits a week"
 	o.listFlags(cmd)
 	return cmd
 }
