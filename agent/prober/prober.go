@@ -1,9 +1,13 @@
 // Package prober schedules the probes of a node, runs them with limited concurrency and reports the results.
 //
 // A waiting probe is an entry in a timing wheel (wheel.go) and has no goroutine or timer. Probes that are due at about the same time
-// share one wake-up. stall.go and overload.go handle an agent that is short of CPU.
+// share one wake-up.
 //
-// agent/probe executes a single attempt, and agent/health applies the thresholds. Rule numbers refer to docs/probes.md.
+// An agent that is short of CPU must not fail healthy containers. If an attempt times out because the agent was stalled, the attempt
+// does not count (stall.go). If many attempts start late, the prober reports that it is overloaded (overload.go).
+//
+// agent/probe executes a single attempt, and agent/health applies the thresholds. Comments cite the numbered rules of
+// docs/probes.md.
 package prober
 
 import (

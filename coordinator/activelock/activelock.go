@@ -1,6 +1,9 @@
-// Package activelock is a lock that allows only one active coordinator on an external etcd. The fence is safe only if a single
-// coordinator acknowledges the nodes' lease renewals. [Wait] acquires the lock and returns it as a [Claim]. [Claim.Run] keeps
-// renewing the lock. Package election then starts the leader loop inside the active coordinator.
+// Package activelock is a lock that allows only one active coordinator on an external etcd. If two coordinators acknowledged the
+// nodes' lease renewals, a single-instance pod could run twice. An embedded etcd needs no such lock, because only one process can
+// open it.
+//
+// [Wait] acquires the lock and returns it as a [Claim]. [Claim.Run] keeps renewing the lock. [Claim.Store] rejects writes once
+// another coordinator has taken over.
 //
 // The lock consists of two keys that are written in one transaction. The first names the active coordinator and is permanent. The
 // second is attached to an etcd lease and disappears when that coordinator dies. The coordinator regularly proves that it still
@@ -8,8 +11,11 @@
 //
 // Two rules ensure that two coordinators are never active together:
 //
-//   - A coordinator is active for at most proofTTL after it sent its last successful proof.
+//   - A coordinator is active for at most proofTTL (12 s) after it sent its last successful proof.
 //   - Another coordinator must prove that the second key is gone, and then wait for [TTL] before it takes over.
+//
+// The second rule does not apply if the previous coordinator has certainly stopped. This is the case if it released the lock, or
+// if it used the same data directory as the new one.
 //
 // A proof must be a transaction, because a transaction needs a quorum. Other requests are not safe. A former etcd leader may
 // still renew etcd leases without a quorum. In some etcd versions, it may even answer linearizable reads.

@@ -1,6 +1,6 @@
 // Package dispatch implements AgentService, the coordinator's side of agent sessions. It sends each agent its pods and the
 // objects that these pods need. From the agents, it receives statuses, probe results, events and lease renewals. The decisions
-// are made elsewhere: package lease grants leases, and package leader binds pods.
+// are made elsewhere: package lease grants leases, and package leader chooses the node for each pod.
 //
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
 // requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server.

@@ -2,6 +2,9 @@
 // lease, which the leader keeps alive. This lease is unrelated to node leases.
 //
 // Every write of the leader requires that the key is unchanged. Delayed writes of a former leader therefore fail.
+//
+// Only one coordinator is active (see package activelock), so there is only one candidate. The key is still needed: it protects
+// the store from delayed writes after a restart, and after the same coordinator has lost and regained the leadership.
 package election
 
 import (

@@ -1,6 +1,7 @@
 // Package fence implements the lease protocol which guarantees that a fenced pod never runs on two nodes at the same time. A node
 // kills its fenced pods before its lease expires, and the leader moves them only after the lease has expired. docs/failover.md
 // describes the protocol. A "fenced pod" is any pod of the failover class "fenced", the default for pods without a Deployment.
+// The docs also call it a single-instance pod.
 //
 // Each participant is a state machine in a file of the same name:
 //
@@ -8,6 +9,9 @@
 //   - [Sealer] runs in the leader. It revokes ("seals") a lease and waits for it to expire.
 //   - [Holder] runs in the agent. It turns acknowledgements into deadlines for pods.
 //   - [Supervisor] runs in a pod's supervisor. It arms the kill timer for the pod's deadline.
+//
+// A node that loses and regains its lease repeatedly is quarantined: it may not reconnect until its pods have had time to move
+// (see [QuarantineWindow]).
 //
 // The state machines have no clock, goroutines or I/O, and are not safe for concurrent use. Callers pass in events and the
 // current time, and perform the returned actions. The tests run all four together in a simulated cluster.

@@ -1,10 +1,12 @@
 // Package kind declares the kinds of objects that users read and write, such as Pod and ConfigMap.
 //
-// Each kind has one file with its names, store key prefix, access roles, validation, protobuf conversion, Kubernetes form and
-// table columns. The store's codec, access control, the API server and the command line all iterate over [All]. A kind that only
-// stores data therefore needs no code outside this directory. docs/extending.md shows how to add a kind.
+// Each kind has one file with its names, store key prefix, access roles and table columns. The file also names the kind's
+// validation (internal/spec), protobuf conversion (internal/wire) and Kubernetes form (internal/manifest).
 //
-// grpc.go implements the six standard methods of every kind's gRPC service, for servers and for clients.
+// The store's codec, access control, the API server and the command line all iterate over [All]. A kind that only stores data
+// therefore needs no code outside this directory. docs/extending.md shows how to add a kind.
+//
+// grpc.go implements the standard gRPC methods of every kind: Create, Update, Get, List, Delete and Watch.
 package kind
 
 import (

@@ -1,5 +1,3 @@
-// Package crosscheck compares agent/cgroup with containerd/cgroups. It is a separate module, so that muster does not depend on
-// that library.
 package crosscheck
 
 import (

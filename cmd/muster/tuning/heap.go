@@ -1,5 +1,6 @@
 // Package tuning adjusts a server's process for lower memory and CPU use: the garbage collector and huge pages (heap.go),
-// and the kernel's timer slack (slack.go). These settings are process-wide, so only packages below cmd may change them.
+// and the kernel's timer slack (slack.go). These settings affect the whole process, so the agent and coordinator packages
+// must not change them. [RaiseTimerSlack] even re-executes the program.
 package tuning
 
 import (
