@@ -101,7 +101,7 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	defer conn.Close()
 	ip := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	if ip.IsLoopback() {
-		a.log.Warn("other machines can't reach this node, since --join names this machine by loopback: pass --advertise", "address", ip.String())
+		a.log.Warn("other machines can't reach this node, because --join is a loopback address: pass --advertise", "address", ip.String())
 	}
 	return ip, nil
 }
@@ -124,7 +124,7 @@ func (a *Agent) followAddress(ip netip.Addr) {
 		"--http-listen": a.listener.Addr().String(), "--gossip-listen": a.gossip.bound, "--guard-listen": a.guard.Info().Addr,
 	} {
 		if bound, err := netip.ParseAddrPort(at); err == nil && !bound.Addr().IsUnspecified() && bound.Addr().Unmap() != ip {
-			a.log.Error("a setting names an address that the node no longer has: change it and restart the agent",
+			a.log.Error("a setting contains the node's old address: change it and restart the agent",
 				"setting", flag, "listens", at)
 		}
 	}

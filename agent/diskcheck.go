@@ -94,7 +94,7 @@ func checkDataDir(dir string, recovering bool) error {
 	defer os.Remove(f.Name())
 	defer f.Close()
 	if !datadir.Is(dir) { // the disk may have been unmounted, or dir may have been deleted and recreated
-		return fmt.Errorf("%s has lost its content: %w", dir, fs.ErrNotExist)
+		return fmt.Errorf("%s is no longer the agent's data directory: %w", dir, fs.ErrNotExist)
 	}
 	if _, err := f.Write(make([]byte, 4096)); err != nil {
 		return err

@@ -100,7 +100,7 @@ func (s *services) leave() {
 }
 
 // ErrNoIdentity means that a data directory contains no readable agent identity, for example because its agent never joined a cluster.
-var ErrNoIdentity = errors.New("no agent's identity in the data directory")
+var ErrNoIdentity = errors.New("the data directory contains no agent identity")
 
 // CleanNetwork removes the links, routes and nftables rules that a stopped agent has left behind. dataDir is that agent's data
 // directory. It fails if the agent is still running.

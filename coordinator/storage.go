@@ -60,7 +60,7 @@ func (r *run) prepareStore() (err error) {
 	if etcd.Size(r.etcdDir()) > 0 {
 		r.log.Warn("--etcd-endpoints is set, so the existing embedded store is neither used nor migrated", "dir", r.etcdDir())
 	}
-	telemetry.NotifySystemdWaiting("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
+	telemetry.NotifySystemdWaiting("until the external etcd responds and has no other active coordinator", r.log)
 	if err = r.claimExternalStore(r.starting); err != nil && r.starting.Err() != nil {
 		return errInterrupted
 	}

@@ -72,7 +72,7 @@ func (g Group) Kill(timeout time.Duration) error {
 // Freezing prevents forks and PID reuse.
 func (g Group) killOnce(round int, left []int, end time.Time) error {
 	if slices.Contains(left, os.Getpid()) {
-		return errors.New("this process is in it")
+		return errors.New("the agent itself is in the cgroup")
 	}
 	if g.Unified != "" && round < 4 {
 		// cgroup.kill requires Linux 5.14.

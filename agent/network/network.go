@@ -41,7 +41,7 @@ var (
 	// ErrExhausted means that every address is in use or was released less than ReuseDelay ago.
 	ErrExhausted = errors.New("no pod address is free")
 	// ErrNoNetwork means that the coordinator has not assigned a pod CIDR to this node yet.
-	ErrNoNetwork = errors.New("this node has been given no pod CIDR yet")
+	ErrNoNetwork = errors.New("this node has no pod CIDR yet")
 )
 
 // Mode validates the --network setting and returns spec.NetworkHostGW or spec.NetworkNone. An empty setting selects host-gw if
@@ -201,7 +201,7 @@ func decode(data []byte, f *file) error {
 	taken := map[uint16]bool{}
 	for uid, n := range f.Pods {
 		if n < 1 || n > MaxLoopbackPods || f.CIDR.IsValid() && n > MaxPods || taken[n] {
-			return fmt.Errorf("pod %s: address %d is out of range or given twice", uid, n)
+			return fmt.Errorf("pod %s: address %d is out of range or a duplicate", uid, n)
 		}
 		taken[n] = true
 	}

@@ -416,7 +416,7 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	if s.Exists && expired && !m.fencedSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.fenced, m.fencedSandbox, m.changed = true, s.CreatedAt, true
 		if !m.cannotRerun(w) {
-			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned again", "")
+			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease expired: the pod is stopped until it is assigned again", "")
 		}
 	}
 	if w.stopping() || m.cannotRerun(w) { // no new sandbox will be created, so do not announce one in an event
@@ -424,7 +424,7 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	}
 	if s.Exists && s.Dead && !expired && !m.deadSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.deadSandbox, m.changed = s.CreatedAt, true
-		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor died and its containers with it: recreating the sandbox", "")
+		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor and containers died: recreating the sandbox", "")
 	}
 }
 

@@ -629,7 +629,7 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	if c.Restarts != 1 || c.Last.Terminated == nil || c.Last.Terminated.Reason != "SupervisorDied" || c.Last.Terminated.ExitCode != 137 {
 		t.Errorf("status %+v", c)
 	}
-	wantEvent(t, w, "Warning SupervisorDied  The pod's supervisor died and its containers with it: recreating the sandbox")
+	wantEvent(t, w, "Warning SupervisorDied  The pod's supervisor and containers died: recreating the sandbox")
 	w2 := newWorld(t, onePod(withPolicy(spec.RestartNever)))
 	w2.step()
 	w2.s.Dead, w2.s.DeadReason = true, pod.ReasonSupervisorDied

@@ -110,7 +110,7 @@ func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spe
 	}
 	for _, v := range sc.Env {
 		if slices.Contains(reserved, v.Name) {
-			return nil, fmt.Errorf("env %s: muster sets it", v.Name)
+			return nil, fmt.Errorf("env %s: reserved, because muster sets this variable", v.Name)
 		}
 		value, ok, err := r.variable(p, ip, sc, &v, env.get)
 		if err != nil {

@@ -111,7 +111,7 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		want string
 	}{
 		"no command":        {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
-		"reserved variable": {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil, "env MUSTER_POD_UID: muster sets it"},
+		"reserved variable": {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil, "env MUSTER_POD_UID: reserved"},
 		"unknown field":     {env(spec.EnvVar{Name: "X", FieldPath: "spec.secret"}), nil, `env X: fieldPath "spec.secret"`},
 		"zero byte":         {env(spec.EnvVar{Name: "X", Value: "a\x00b"}), nil, "env X: has a zero byte"},
 		"undeclared volume": {
@@ -135,14 +135,14 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		}, func(b *fixture) { b.cfg.Isolation = "none" }, "mounting it at /data needs mount namespaces"},
 		"read-only root without namespaces": {func(p *spec.Pod) { p.Spec.Containers[0].Security.ReadOnlyRootFilesystem = true },
 			func(b *fixture) { b.cfg.Isolation = "none" }, "readOnlyRootFilesystem needs mount namespaces"},
-		"not allowed": {volume(dir, "", dir), nil, "not below --host-path-allow"},
+		"not allowed": {volume(dir, "", dir), nil, "needs --host-path-allow"},
 		"dots":        {volume(dir+"/../x", "", dir+"/../x"), privileged, "must be an absolute path"},
 		"escaping symlink": {volume(outside, "", outside), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"path escapes from parent"},
 		"sibling with the same prefix": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) {
 			b.cfg.HostPathAllow = []string{dir + "/allowed"}
 		},
-			"not below --host-path-allow"},
+			"needs --host-path-allow"},
 		"read-only without namespaces": {func(p *spec.Pod) {
 			volume(dir, "", dir)(p)
 			p.Spec.Containers[0].Mounts[0].ReadOnly = true
@@ -194,7 +194,7 @@ func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 			b.fullSync(1, fast(p, 5))
 			b.settle(100 * time.Millisecond)
 			said := slices.ContainsFunc(b.recordedEvents(), func(e string) bool {
-				return strings.Contains(e, "spec.hostNetwork: this node has no --allow-privileged-pods")
+				return strings.Contains(e, "spec.hostNetwork: needs --allow-privileged-pods")
 			})
 			list, err := b.fake.List(t.Context())
 			if err != nil {

@@ -128,11 +128,11 @@ func refuseOwners(dirs []string, user identity, groups []identity) error {
 				return &fs.PathError{Op: "stat", Path: path, Err: err}
 			}
 			if user.id > 0 && user.id == int64(st.Uid) {
-				return fmt.Errorf("%s: user %d owns %s, which is muster's: choose another user", user.field, user.id, path)
+				return fmt.Errorf("%s: user %d owns %s, which contains muster's data: choose another user", user.field, user.id, path)
 			}
 			for _, g := range groups {
 				if g.id > 0 && g.id == int64(st.Gid) {
-					return fmt.Errorf("%s: group %d owns %s, which is muster's: choose another group", g.field, g.id, path)
+					return fmt.Errorf("%s: group %d owns %s, which contains muster's data: choose another group", g.field, g.id, path)
 				}
 			}
 		}
@@ -160,7 +160,7 @@ func (r *Runner) refusePrivileges(p *spec.Pod) error {
 		return nil
 	}
 	if what := p.Spec.Privilege(r.runsImages()); what != "" {
-		return fmt.Errorf("%s: this node has no --allow-privileged-pods", what)
+		return fmt.Errorf("%s: needs --allow-privileged-pods on this node", what)
 	}
 	return nil
 }

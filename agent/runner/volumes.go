@@ -95,12 +95,12 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 	}
 	within, name := r.allowed(path)
 	if within == "" {
-		return "", "", errors.New("not below --host-path-allow of this node, which has no --allow-privileged-pods")
+		return "", "", errors.New("not allowed on this node: needs --host-path-allow for this path, or --allow-privileged-pods")
 	}
 	if r.cfg.MusterDirs != nil {
 		for _, dir := range r.cfg.MusterDirs() {
 			if rel, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(rel) && datadir.Is(dir) {
-				return "", "", errors.New("belongs to muster, and this node has no --allow-privileged-pods")
+				return "", "", errors.New("belongs to muster, so it needs --allow-privileged-pods on this node")
 			}
 		}
 	}

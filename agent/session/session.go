@@ -223,7 +223,7 @@ func temporaryRefusal(err error) bool {
 // Reasons for the agent to end a session.
 var (
 	errReopen      = errors.New("a fenced pod needs a new session to restart")
-	errAddressLost = errors.New("this machine has lost the address of its node")
+	errAddressLost = errors.New("this machine no longer has the node's address")
 )
 
 // runOnce opens one session and runs it until it ends. The first result reports whether the coordinator accepted the session.
@@ -268,7 +268,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	welcome := first.GetWelcome()
 	if welcome == nil {
-		return false, errors.New("the coordinator's first message is not welcome")
+		return false, errors.New("the coordinator's first message must be Welcome")
 	}
 	watchdog.Reset(fullSyncTimeout)
 	s.generation = welcome.GetGeneration()

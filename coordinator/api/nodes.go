@@ -284,5 +284,5 @@ func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) 
 	if err != nil && !errors.Is(err, store.ErrConflict) {
 		return fmt.Errorf("restore node %s: %w", n.Name, err)
 	}
-	return fmt.Errorf("node %s has just been given a pod: %w", n.Name, ErrNodeInUse)
+	return fmt.Errorf("a pod was just bound to node %s: %w", n.Name, ErrNodeInUse)
 }

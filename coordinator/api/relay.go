@@ -20,7 +20,7 @@ const (
 	startTimeout = 10 * time.Second
 )
 
-var errNotInput = invalid("start", "every message after the first must have input instead")
+var errNotInput = invalid("start", "allowed only in the first message; later messages must have input")
 
 // firstMessage receives the first message of a stream within startTimeout.
 func firstMessage[M any](recv func() (*M, error)) (*M, error) {

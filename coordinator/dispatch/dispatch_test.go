@@ -197,7 +197,7 @@ func (a *agent) recv() *agentv1.ConnectResponse {
 func (a *agent) open() *agentv1.Assignments {
 	a.w.t.Helper()
 	if a.recv().GetWelcome() == nil {
-		a.w.t.Fatal("the first message is not welcome")
+		a.w.t.Fatal("the first message is not Welcome")
 	}
 	return a.full()
 }

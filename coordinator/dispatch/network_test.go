@@ -31,7 +31,7 @@ func (w *world) connectInNetwork(number int64) *agent {
 		Facts: &musterv1.NodeFacts{Address: "192.0.2.1", Network: spec.NetworkHostGW},
 	}}})
 	if a.recv().GetWelcome() == nil {
-		w.t.Fatal("the first message is not welcome")
+		w.t.Fatal("the first message is not Welcome")
 	}
 	return a
 }

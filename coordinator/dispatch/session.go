@@ -221,14 +221,14 @@ func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 	case err != nil:
 		return nil, err
 	case h == nil:
-		return nil, status.Error(codes.InvalidArgument, "the first message must be hello")
+		return nil, status.Error(codes.InvalidArgument, "the first message must be Hello")
 	case h.GetNode() != node:
 		return nil, status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
 	case h.GetInstance() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
 		return nil, status.Error(codes.InvalidArgument, "hello.instance, hello.boot_id and hello.session are required")
 	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"this coordinator's data is from before a restore of the cluster: generation %d, and the agent has seen %d",
+			"this coordinator's data is older than the cluster's last restore: it has generation %d, but the agent has seen %d",
 			d.cfg.Generation, h.GetGeneration())
 	case skewed(h.GetVersion(), d.cfg.Version):
 		return nil, status.Errorf(codes.FailedPrecondition,
@@ -268,7 +268,7 @@ func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
 	case err != nil:
 		return err
 	case h == nil:
-		return status.Error(codes.InvalidArgument, "the message after welcome must be holdings")
+		return status.Error(codes.InvalidArgument, "the message after Welcome must be Holdings")
 	case len(h.GetAll()) > maxLocalPods:
 		return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxLocalPods)
 	}
@@ -385,7 +385,7 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 		case *agentv1.ConnectRequest_Bye:
 			d.deps.Leases.Bye(s.node, s.number, min(m.Bye.GetRestart().AsDuration(), 10*time.Minute))
 		default:
-			err = status.Error(codes.InvalidArgument, "message: unknown or a second hello")
+			err = status.Error(codes.InvalidArgument, "unknown message, or a second Hello")
 		}
 		if err != nil {
 			return err

@@ -120,7 +120,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 		return extraTxn, true
 	}
 	if !p.Deleting() {
-		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "Stays on a lost node: "+why)
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
 	}
 	return extraTxn, false
 }

@@ -30,7 +30,7 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 			continue
 		}
 		t.deps.Log.Info("pod has to leave a node where it can't start", "pod", p.Key().String(), "node", p.Node())
-		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "CannotStart", "Leaves "+p.Node()+", which "+reasons[i])
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "CannotStart", "Evicted from "+p.Node()+", which "+reasons[i])
 	}
 }
 

@@ -58,7 +58,8 @@ func (t *termState) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 		t.mu.Unlock()
 	}
 	t.deps.Log.Info("pod has to leave a tainted node", "pod", name.String(), "node", node, "taint", taint.String())
-	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "TaintEviction", fmt.Sprintf("Leaves %s for its taint {%s}", node, taint))
+	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "TaintEviction",
+		fmt.Sprintf("Evicted from %s because of the taint {%s}", node, taint))
 }
 
 func noExecute(t spec.Taint) bool { return t.Effect == spec.NoExecute }

@@ -132,7 +132,7 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 			t.Errorf("stays: on %q, stop %v", p.Node(), p.Stop)
 		}
 		if !slices.ContainsFunc(w.events(), func(s string) bool {
-			return strings.HasPrefix(s, "TaintEviction: Leaves n0 for its taint {gone:NoExecute}")
+			return strings.HasPrefix(s, "TaintEviction: Evicted from n0 because of the taint {gone:NoExecute}")
 		}) {
 			t.Errorf("told %q", w.events())
 		}

@@ -64,7 +64,7 @@ func TestPlacementExplainsWhyAnImageFitsNowhere(t *testing.T) {
 		with(ready("b"), func(n *Node) { n.Lacks = RunImages }),
 		with(ready("c"), noSpaceFor("docker.io/library/app:latest")),
 	}, []Pod{p})[0].Why
-	const want = "0/3 nodes fit: 1 can't run images (no overlayfs), 1 ignores images (--images=ignore) and a container has no command, " +
+	const want = "0/3 nodes fit: 1 can't run images (no overlayfs), 1 ignoring images (--images=ignore) while a container has no command, " +
 		"1 with no space left for image docker.io/library/app:latest"
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -110,8 +110,8 @@ func TestStandbyIsAnotherNodeThatThePodCouldMoveTo(t *testing.T) {
 		"cordoned":               {func(n *Node) { n.Cordoned = true }, "b", "c"},
 		"tainted":                {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.NoSchedule}} }, "b", "c"},
 		"less preferred":         {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.PreferNoSchedule}} }, "b", "c"},
-		"full of pods":           {func(n *Node) { n.MaxPods = 0 }, "b", "c"},
-		"ignores images":         {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
+		"at the pod limit":       {func(n *Node) { n.MaxPods = 0 }, "b", "c"},
+		"ignoring images":        {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
 		"the image didn't fit":   {noSpaceFor("app"), "b", "c"},
 	} {
 		nodes := []Node{nodeWithImages("a", 1, "", "app"), with(withImage, tt.change), ready("c")}

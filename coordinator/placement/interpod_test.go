@@ -143,7 +143,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		},
 		"anti-affinity by zone": {
 			nodes: []Node{in("1", "a", app("db")), in("1", "b")}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(zone, "db")) },
-			why: "0/2 nodes fit: 2 near pods of its anti-affinity",
+			why: "0/2 nodes fit: 2 excluded by pod anti-affinity",
 		},
 		"a node without the label is in no domain": {
 			nodes: []Node{in("1", "a", app("db")), ready("b")}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(zone, "db")) }, node: "b",
@@ -156,25 +156,25 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 			pod: func(p *Pod) {
 				p.Affinity = antiAffinity(spec.PodTerm{TopologyKey: host, AllNamespaces: true, Selector: of("db")})
 			},
-			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
+			why: "0/1 nodes fit: 1 excluded by pod anti-affinity",
 		},
 		"terminating pods count for anti-affinity": {
 			nodes: []Node{in("1", "a", app("db", leaving))}, pod: func(p *Pod) { p.Affinity = antiAffinity(podTerm(host, "db")) },
-			why: "0/1 nodes fit: 1 near pods of its anti-affinity",
+			why: "0/1 nodes fit: 1 excluded by pod anti-affinity",
 		},
 		"anti-affinity of bound pods applies": {
 			nodes: []Node{in("1", "a", app("db", wants(antiAffinity(podTerm(zone, "web"))))), in("1", "b"), in("2", "c")}, node: "c",
 		},
 		"anti-affinity of bound pods is explained": {
 			nodes: []Node{in("1", "a", app("db", wants(antiAffinity(podTerm(zone, "web")))))},
-			why:   "0/1 nodes fit: 1 near pods whose anti-affinity matches it",
+			why:   "0/1 nodes fit: 1 excluded by the anti-affinity of existing pods",
 		},
 		"near the pods of its affinity": {
 			nodes: []Node{in("1", "a"), in("2", "b", app("db"))}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "db")) }, node: "b",
 		},
 		"no pods of its affinity": {
 			nodes: []Node{in("1", "a")}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "db")) },
-			why: "0/1 nodes fit: 1 not near pods of its affinity",
+			why: "0/1 nodes fit: 1 not matched by pod affinity",
 		},
 		"the first of a group": {
 			nodes: []Node{ready("a"), in("1", "b")}, pod: func(p *Pod) { p.Affinity = podAffinity(podTerm(zone, "web")) }, node: "b",
@@ -215,7 +215,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		"beyond the skew": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
 			pod:   func(p *Pod) { p.Spread = spreadOver(zone) },
-			why:   "0/2 nodes fit: 1 full of pods, 1 beyond maxSkew of topologySpreadConstraints",
+			why:   "0/2 nodes fit: 1 at the pod limit, 1 beyond maxSkew of topologySpreadConstraints",
 		},
 		"within a larger skew": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
@@ -330,7 +330,7 @@ func TestAntiAffinityAllowsOneReplicaPerNode(t *testing.T) {
 	for _, r := range Place([]Node{in("1", "a"), in("1", "b"), in("2", "c")}, pods) {
 		got += r.Node + r.Why + " "
 	}
-	if got != "a b c 0/3 nodes fit: 3 near pods of its anti-affinity " {
+	if got != "a b c 0/3 nodes fit: 3 excluded by pod anti-affinity " {
 		t.Error(got)
 	}
 }

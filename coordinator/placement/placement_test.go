@@ -26,7 +26,7 @@ func TestPodsOfOneCallDoNotShareAHostPort(t *testing.T) {
 	p.HostPorts = []spec.HostPort{{Protocol: "TCP", Number: 80}}
 	q.HostPorts, r.HostPorts = p.HostPorts, p.HostPorts
 	got := Place([]Node{ready("a"), ready("b")}, []Pod{p, q, r})
-	if got[0].Node != "a" || got[1].Node != "b" || got[2].Node != "" || got[2].Why != "0/2 nodes fit: 2 host port taken" {
+	if got[0].Node != "a" || got[1].Node != "b" || got[2].Node != "" || got[2].Why != "0/2 nodes fit: 2 with a host port conflict" {
 		t.Errorf("placed %+v", got)
 	}
 }
@@ -49,11 +49,11 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 				with(ready("a"), func(n *Node) { n.Ready = false }), with(ready("b"), func(n *Node) { n.Cordoned = true }),
 				with(ready("c"), func(n *Node) { n.Cordoned = true }), with(ready("d"), func(n *Node) { n.MaxPods = 0 }),
 			},
-			why: "0/4 nodes fit: 2 cordoned, 1 not ready, 1 full of pods",
+			why: "0/4 nodes fit: 2 cordoned, 1 not ready, 1 at the pod limit",
 		},
 		"an image where images are refused": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.Lacks = Images })}, pod: func(p *Pod) { p.Needs = Images },
-			why: "0/1 nodes fit: 1 runs no images (--images=refuse)",
+			why: "0/1 nodes fit: 1 refusing images (--images=refuse)",
 		},
 		"a node without a pod CIDR": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.LacksNetwork = true })}, why: "0/1 nodes fit: 1 without a pod CIDR yet",
@@ -135,11 +135,11 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 		},
 		"permanent reasons take precedence over temporary ones": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.MaxPods, n.Lacks = 0, Images })}, pod: func(p *Pod) { p.Needs = Images },
-			why: "0/1 nodes fit: 1 runs no images (--images=refuse)",
+			why: "0/1 nodes fit: 1 refusing images (--images=refuse)",
 		},
 		"only the excluded node would fit": {
 			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, pod: func(p *Pod) { p.ExcludeNode = "a" },
-			why: "0/2 nodes fit: 1 cordoned, 1 left by this pod",
+			why: "0/2 nodes fit: 1 cordoned, 1 that the pod is leaving",
 		},
 		"too much cpu": {
 			nodes: []Node{ready("a")}, pod: func(p *Pod) { p.Requests = spec.ResourceList{MilliCPU: 1001, MemoryBytes: 1001} },
@@ -254,7 +254,7 @@ func TestPodsArePlacedInInputOrder(t *testing.T) {
 	for _, r := range Place(nodes, []Pod{pod("z"), pod("m"), pod("a")}) {
 		got = append(got, r.Pod.Name+":"+r.Node+":"+r.Why)
 	}
-	if diff := cmp.Diff([]string{"z:a:", "m:a:", "a::0/1 nodes fit: 1 full of pods"}, got); diff != "" {
+	if diff := cmp.Diff([]string{"z:a:", "m:a:", "a::0/1 nodes fit: 1 at the pod limit"}, got); diff != "" {
 		t.Error(diff)
 	}
 }

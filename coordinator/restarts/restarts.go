@@ -264,7 +264,7 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 	if !o.last.Limiting {
 		t.cfg.Log.Info("restarts of a deployment are no longer deferred", "deployment", o.name.String())
 		if d != nil {
-			t.cfg.Events.Record(ref, spec.EventNormal, ReasonReleased, "Liveness may restart pods again")
+			t.cfg.Events.Record(ref, spec.EventNormal, ReasonReleased, "Liveness restarts are no longer deferred")
 		}
 		return
 	}

@@ -19,7 +19,7 @@ import (
 // Errors about the certificates of nodes.
 var (
 	// ErrNodeExists means that a machine tried to join under the name of an existing node.
-	ErrNodeExists = errors.New("a node of this name exists")
+	ErrNodeExists = errors.New("a node with this name already exists")
 	// ErrRevoked means that a certificate is revoked, because its node was deleted or has joined again.
 	ErrRevoked = errors.New("its certificate was revoked by \"muster delete node\", or by another machine that joined under this name")
 )

@@ -32,7 +32,7 @@ const (
 // Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so that the error reveals nothing about the token.
 var (
 	// ErrTokenUnknown means that there is no such token, or that the secret is wrong.
-	ErrTokenUnknown = errors.New("token is not known here")
+	ErrTokenUnknown = errors.New("token is unknown to this cluster")
 	// ErrTokenUsed means that a token has no uses left.
 	ErrTokenUsed = errors.New("token has been used already")
 	// ErrTokenExpired means that a token's TTL has passed.

@@ -59,7 +59,7 @@ func TestDryRunPlacesDeploymentsAndStoredPods(t *testing.T) {
 	} {
 		for _, state := range []string{"new", "stored"} {
 			_, err := c.run(manifest, "apply", "--dry-run=server", "-f", "-")
-			if fits != (err == nil) || !fits && !strings.Contains(err.Error(), "would fit no node") {
+			if fits != (err == nil) || !fits && !strings.Contains(err.Error(), "would not fit on any node") {
 				t.Errorf("%s %s: %v", state, manifest, err)
 			}
 			if c.Apply(manifest); fits {

@@ -135,7 +135,7 @@ var (
 		"another data directory; if this data directory is a copy, run only one of the two")
 	// ErrStale means that the requested session number is not higher than the node's last session number. Either the request is
 	// outdated, or the agent runs on a copy of the data directory.
-	ErrStale = errors.New("session number is not above the last one")
+	ErrStale = errors.New("session number is not higher than the previous one")
 	// ErrQuarantined means that the node may not open a session until its pods have moved.
 	ErrQuarantined = errors.New("node is quarantined until its pods have moved")
 	// ErrNotOpen means that this session's lease is no longer open.

@@ -261,7 +261,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 		d.warn("kind", kind+" "+want.warning)
 		ok = false
 	case kind == "List":
-		d.add("kind", spec.NotBuilt, kind, "a List in a List")
+		d.add("kind", spec.NotBuilt, kind, "nested Lists")
 		ok = false
 	}
 	return ok

@@ -240,7 +240,8 @@ func TestInvalidDocumentDoesNotAffectOthers(t *testing.T) {
 		},
 		{"a list", "[1]", "a manifest is an object"},
 		{"a word", "hello", "a manifest is an object"},
-		{"an alias bomb", "a: &a " + strings.Repeat("x", 100000) + "\nb: [" + strings.Repeat("*a,", 100) + "]", "with its aliases written out"},
+		{"an alias bomb", "a: &a " + strings.Repeat("x", 100000) + "\nb: [" + strings.Repeat("*a,", 100) + "]",
+			"after expanding its YAML aliases"},
 		{"text after the document end", "a: 1\n...\nb: 2", "there is more after the object"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

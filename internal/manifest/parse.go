@@ -149,7 +149,7 @@ func checkYAML(doc []byte) string {
 	}
 	limit := 2 * max(MaxDocument, len(doc))
 	if budget := limit; !fits(v, &budget) {
-		return fmt.Sprintf("more than %d bytes with its aliases written out", limit)
+		return fmt.Sprintf("more than %d bytes after expanding its YAML aliases", limit)
 	}
 	var more any
 	if err := values.Decode(&more); !errors.Is(err, io.EOF) {

@@ -30,7 +30,7 @@ func yamlToJSON(doc []byte) ([]byte, error) {
 		return nil, err
 	}
 	if budget := 2 * max(MaxDocument, len(doc)); !fits(v, &budget) {
-		return nil, errors.New("too large with its aliases written out")
+		return nil, errors.New("too large after expanding its YAML aliases")
 	}
 	if doc, err = goyaml.Marshal(v); err != nil {
 		return nil, err

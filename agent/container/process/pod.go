@@ -244,7 +244,7 @@ func (r *Runtime) adopt(dir string) error {
 	}
 	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
 	if r.podDir(p.ref) != dir || r.pods[rec.UID] != nil {
-		return fmt.Errorf("record of pod %s epoch %d does not belong here", rec.UID, rec.Epoch)
+		return fmt.Errorf("record of pod %s epoch %d is a duplicate or in the wrong directory", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
 	// The previous agent may have started the supervisor only a moment ago. Wait until the supervisor has written the file with its PID.

@@ -195,8 +195,8 @@ func (c *Cluster) check() error {
 	}
 	for _, node := range c.Nodes {
 		if !ok(node.Pods) || !node.Address.Is4() || c.Own.IsValid() && c.Own.Overlaps(node.Pods) {
-			return fmt.Errorf("node %s: pod cidr %s behind %s: must be an IPv4 network of /8 to /24 "+
-				"that is not this node's, behind an IPv4 address", node.Name, node.Pods, node.Address)
+			return fmt.Errorf("node %s: pod cidr %s, address %s: both must be IPv4, and the cidr must be /8 to /24 "+
+				"and must not overlap this node's", node.Name, node.Pods, node.Address)
 		}
 	}
 	return nil

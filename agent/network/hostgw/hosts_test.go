@@ -940,7 +940,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 	if len(h.problems) != 2 || h.problems[1] != "" {
 		t.Errorf("reported %q, want the problem once and then the recovery", h.problems)
 	}
-	if n := strings.Count(h.log.String(), "reachable"); n != 2 {
+	if n := strings.Count(h.log.String(), `msg="pods are `); n != 2 {
 		t.Errorf("%d lines in the log, want 2:\n%s", n, h.log)
 	}
 }

@@ -276,8 +276,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		if id, ok := strings.CutPrefix(at.link, "muster-"); ok {
 			return nil, []string{fmt.Sprintf("pod cidr %s is in use on this machine by another agent, whose bridge is %s: "+
 				"if that agent will not return, stop its pods and remove its network "+
-				"(ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77), "+
-				"else give the coordinator another --pod-cidr", own, at.link, at.link, id)}
+				"(ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77); "+
+				"otherwise give the coordinator another --pod-cidr", own, at.link, at.link, id)}
 		}
 		return nil, []string{fmt.Sprintf("pod cidr %s overlaps %s of %s: give the coordinator another --pod-cidr", own, at.net, at.link)}
 	}
@@ -375,7 +375,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 			continue // that node runs on this machine, so its pods are reachable without a route
 		}
 		if at, ok := s.overlap(n.Pods, ""); ok {
-			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s",
+			problems = append(problems, fmt.Sprintf("pods of node %s are unreachable: their network %s overlaps %s of %s",
 				n.Name, n.Pods, at.net, at.link))
 			continue
 		}
@@ -395,7 +395,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 			text += fmt.Sprintf(", and %d more nodes", more)
 		}
 		problems = append(problems, fmt.Sprintf("%s, not on a network segment of this node (%s): "+
-			"their pods are out of reach, because --network host-gw needs one segment", text, w.self))
+			"their pods are unreachable, because --network host-gw needs one segment", text, w.self))
 	}
 	for _, r := range s.routes {
 		if !r.ours {

@@ -100,7 +100,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			want:  func(w *desired) { w.cluster.Nodes[1].Address = ip("198.51.100.7") },
 			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0", "set rules"},
 			problems: []string{
-				"node n3 (198.51.100.7) is behind 192.0.2.254, not on a network segment of this node (192.0.2.1): their pods are out of reach",
+				"node n3 (198.51.100.7) is behind 192.0.2.254, not on a network segment of this node (192.0.2.1): their pods are unreachable",
 			},
 		},
 		"many nodes behind a router": {
@@ -122,7 +122,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")})
 		},
 			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{
-				"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0",
+				"pods of node n3 are unreachable: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0",
 			}},
 		"a bridge of an earlier agent": {
 			see: func(s *observed) { addOldBridge(s, bridgeAliasOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"},
@@ -132,7 +132,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			s.links[3].master = "muster-0"
 		}, problems: []string{
 			"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete " +
-				"muster-0; nft delete table ip muster_0; ip route flush proto 77), else",
+				"muster-0; nft delete table ip muster_0; ip route flush proto 77); otherwise",
 		}},
 		"a bridge of another cluster's node": {
 			see: func(s *observed) { addOldBridge(s, bridgeAliasOf("n0", "another node 1")) }, problems: []string{

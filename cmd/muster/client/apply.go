@@ -326,7 +326,7 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 type unschedulableError struct{ why string }
 
 func (e *unschedulableError) Error() string {
-	return fmt.Sprintf(`it would fit no node now: %s: "muster describe nodes" shows the nodes`, e.why)
+	return fmt.Sprintf(`it would not fit on any node: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
 // update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.

@@ -120,7 +120,7 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 
 	pending := diagnosisInput(spec.ContainerHistory{})
 	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "",
-		"0/1 nodes fit: 1 runs no images (--images=refuse)", spec.PodStatus{}, nil
+		"0/1 nodes fit: 1 refusing images (--images=refuse)", spec.PodStatus{}, nil
 
 	hook := storyEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
 	hook.HookFailed, hook.Why, hook.StopTime, hook.Grace = true, "FailedPostStartHook", before(28*time.Second), 30*time.Second

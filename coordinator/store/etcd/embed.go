@@ -159,7 +159,7 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 		}
 		if !warned {
 			warned = true
-			log.Warn("the log of the store ended before its database: the disk has lost writes that it had confirmed", "entries", applied-end)
+			log.Warn("the store's write-ahead log is behind its database: the disk has lost confirmed writes", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
 		for range min(applied-end, fillBatch) {
