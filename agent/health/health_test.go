@@ -191,9 +191,9 @@ func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 	tr.SetContainer(running("a"), t0)
 	tr.Observe(f, t0)
 	tr.Observe(f, t0)
-	held := running("a")
-	held.Deferred = true
-	if tr.SetContainer(held, t0) || !tr.MayRun(t0) || tr.Verdict() != f {
+	deferred := running("a")
+	deferred.Deferred = true
+	if tr.SetContainer(deferred, t0) || !tr.MayRun(t0) || tr.Verdict() != f {
 		t.Fatalf("deferred: open %v, verdict %v; want open and failing", tr.MayRun(t0), tr.Verdict())
 	}
 	if tr.Observe(f, t0) || !tr.MayRun(t0) {
@@ -206,7 +206,7 @@ func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 	if tr.Observe(f, t0) || tr.Verdict() != s || !tr.Observe(f, t0) || tr.MayRun(t0) {
 		t.Error("a later verdict ignored the threshold or did not pause the probe")
 	}
-	tr.SetContainer(held, t0)
+	tr.SetContainer(deferred, t0)
 	if tr.SetContainer(running("a"), t0); tr.MayRun(t0) || tr.Verdict() != f {
 		t.Error("the probe still runs after the deferral has ended")
 	}

@@ -237,23 +237,23 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 				sandbox, initialized = w.s.CreatedAt, false
 				clear(completed)
 			}
-			held := ""
+			blockedBy := ""
 			for _, c := range w.w.Pod.Spec.InitContainers {
 				in := w.instance(c.Name)
-				if in != nil && held != "" && !initialized {
-					t.Fatalf("%s was started without waiting for %s", c.Name, held)
+				if in != nil && blockedBy != "" && !initialized {
+					t.Fatalf("%s was started without waiting for %s", c.Name, blockedBy)
 				}
 				if in != nil && !in.Running && in.ExitCode == 0 {
 					completed[c.Name] = true
 				}
-				if held == "" && (!c.Sidecar() && !completed[c.Name] || c.Sidecar() && in == nil) {
-					held = c.Name
+				if blockedBy == "" && (!c.Sidecar() && !completed[c.Name] || c.Sidecar() && in == nil) {
+					blockedBy = c.Name
 				}
 			}
 			for _, name := range []string{"web", "log"} {
 				if w.instance(name) != nil {
-					if initialized = true; held != "" && !slices.Contains(inits, held+"+") {
-						t.Fatalf("%s was started before %s completed", name, held)
+					if initialized = true; blockedBy != "" && !slices.Contains(inits, blockedBy+"+") {
+						t.Fatalf("%s was started before %s completed", name, blockedBy)
 					}
 				}
 			}

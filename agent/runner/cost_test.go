@@ -27,7 +27,7 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		p := pod("a")
 		p.Spec.Containers = []spec.Container{
 			{
-				Name: "dear", Command: []string{"serve"}, Liveness: ask, Readiness: ask,
+				Name: "costly", Command: []string{"serve"}, Liveness: ask, Readiness: ask,
 				Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 100}},
 			},
 			{Name: "cheap", Command: []string{"serve"}, Liveness: ask, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: 1000}}},
@@ -42,7 +42,7 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		b.fullSync(1, fast(p, 1))
 		seconds := func(n int) {
 			for range n {
-				for _, c := range []string{"dear", "cheap", "free"} {
+				for _, c := range []string{"costly", "cheap", "free"} {
 					b.spend(spec.ProbeID{PodUID: "a", Container: c, Kind: spec.Liveness}, 20*time.Millisecond)
 				}
 				b.settle(time.Second)
@@ -54,7 +54,7 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		}
 		seconds(10 * 60)
 		got := b.costEvents()
-		if len(got) != 1 || !strings.HasPrefix(got[0], "pod-a spec.containers{dear} Warning ProbesExpensive Probes take ") ||
+		if len(got) != 1 || !strings.HasPrefix(got[0], "pod-a spec.containers{costly} Warning ProbesExpensive Probes take ") ||
 			!strings.Contains(got[0], "liveness probe took") {
 			t.Fatalf("events %v, want one about the expensive liveness probe", got)
 		}
@@ -62,7 +62,7 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 		if got := b.costEvents(); len(got) != 2 {
 			t.Errorf("an hour later: %v, want another event", got)
 		}
-		b.fake.Exit(b.rows[spec.ProbeID{PodUID: "a", Container: "dear", Kind: spec.Liveness}].Instance, 1)
+		b.fake.Exit(b.rows[spec.ProbeID{PodUID: "a", Container: "costly", Kind: spec.Liveness}].Instance, 1)
 		seconds(4 * 60)
 		if got := b.costEvents(); len(got) != 3 {
 			t.Errorf("for a new instance: %v, want another event", got)

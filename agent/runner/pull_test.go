@@ -205,8 +205,8 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 		b.wantAfter(2*time.Second, "ContainerCreating", "repo@local") // pull policy Always pulls again
 		b.fullSync(1)
 		b.settle(time.Second)
-		if _, held := b.status("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
-			t.Errorf("after the deletion: present %v, %d pulls, events %q", held, s.active.Load(), b.recordedEvents())
+		if _, present := b.status("a", 1); present || s.active.Load() != 0 || b.hasEvent("Failed") {
+			t.Errorf("after the deletion: present %v, %d pulls, events %q", present, s.active.Load(), b.recordedEvents())
 		}
 	})
 }

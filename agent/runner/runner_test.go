@@ -604,12 +604,12 @@ func TestBadAssignmentsAreRefused(t *testing.T) {
 		} {
 			b.fullSync(1, a)
 		}
-		crowd := pod("a")
-		crowd.Spec.Containers = make([]spec.Container, container.MaxContainers+1)
-		b.fullSync(1, fast(crowd, 1))
+		oversized := pod("a")
+		oversized.Spec.Containers = make([]spec.Container, container.MaxContainers+1)
+		b.fullSync(1, fast(oversized, 1))
 		b.settle(time.Second)
 		if all, _ := b.r.All(t.Context()); len(all) != 0 || strings.Count(b.log.String(), "assignment refused") != 5 {
-			t.Errorf("held %v, log:\n%s", all, b.log)
+			t.Errorf("pods %v, log:\n%s", all, b.log)
 		}
 	})
 }

@@ -24,8 +24,8 @@ func (w *world) restartReports(n int) (reports []*agentv1.RestartWord) {
 }
 
 func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
-	held := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
-	withSession(t, func(w *world) { w.allReports = []spec.RestartReport{held} }, func(w *world) {
+	deferred := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
+	withSession(t, func(w *world) { w.allReports = []spec.RestartReport{deferred} }, func(w *world) {
 		l := w.links[0]
 		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 ||
 			!got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
