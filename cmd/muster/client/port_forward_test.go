@@ -161,16 +161,16 @@ func TestPortForwardLimitsConnections(t *testing.T) {
 	stdout, stderr, stop := s.background("port-forward", "pod/web", ":80", "--address=127.0.0.1")
 	defer stop()
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
-	var held []net.Conn
+	var conns []net.Conn
 	for range maxForwarded + 1 {
 		conn, err := net.Dial("tcp", open)
 		if err != nil {
 			t.Fatal(err)
 		}
-		held = append(held, conn)
+		conns = append(conns, conn)
 	}
 	eventually(t, stderr, `rejected: the limit of 100 connections`)
-	for _, c := range held {
+	for _, c := range conns {
 		c.Close()
 	}
 	for end := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
