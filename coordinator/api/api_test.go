@@ -82,11 +82,11 @@ type fixture struct {
 }
 
 func (w *fixture) resumeRestarts(uid string) bool {
-	held := w.deferredUID == uid
-	if held {
+	deferred := w.deferredUID == uid
+	if deferred {
 		w.deferredUID = ""
 	}
-	return held
+	return deferred
 }
 
 func (w *fixture) Connected(node string) bool {

@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func evidence(e *agentv1.ContainerEvidence) *agentv1.AnswerRequest {
+func historyAnswer(e *agentv1.ContainerEvidence) *agentv1.AnswerRequest {
 	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: e}}
 }
 
@@ -43,7 +43,7 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	w.connected["n1"] = true
 	end := &agentv1.InstanceEnd{Attempt: 0, Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
 	w.answers = []*agentv1.AnswerRequest{
-		evidence(&agentv1.ContainerEvidence{Container: "c", Ends: []*agentv1.InstanceEnd{end}, Log: []byte("bye")}),
+		historyAnswer(&agentv1.ContainerEvidence{Container: "c", Ends: []*agentv1.InstanceEnd{end}, Log: []byte("bye")}),
 	}
 	s := tell()
 	if s.GetKind() != musterv1.StoryKind_STORY_KIND_CRASHED || !s.GetFromAgent() || len(s.GetNotes()) != 0 ||
@@ -67,7 +67,7 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	for range spec.MaxTerminationRecords + 1 {
 		many.Ends = append(many.Ends, end)
 	}
-	w.answers = []*agentv1.AnswerRequest{evidence(many)}
+	w.answers = []*agentv1.AnswerRequest{historyAnswer(many)}
 	if s := tell(); s.GetFromAgent() {
 		t.Errorf("too many termination records were accepted: %v", s)
 	}

@@ -367,7 +367,7 @@ func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 	a.open()
 	running := spec.PodStatus{Phase: spec.PhaseRunning}
 	for name, tc := range map[string]struct {
-		held      spec.ReportedStatus
+		reported  spec.ReportedStatus
 		committed bool
 	}{
 		"an older epoch":     {spec.ReportedStatus{UID: "uid-web", Epoch: epoch - 1, Status: running}, false},
@@ -375,7 +375,7 @@ func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 		"no pod at all":      {spec.ReportedStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
 		"the node's own pod": {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
 	} {
-		ack := a.report(&tc.held)
+		ack := a.report(&tc.reported)
 		if got := len(ack.GetCommitted()) == 1; got != tc.committed || len(ack.GetNotYours()) == 1 == tc.committed {
 			t.Errorf("%s: %v", name, ack)
 		}
@@ -395,19 +395,19 @@ func TestRepeatedStatusIsNotRewrittenAndStoppedIsFinal(t *testing.T) {
 	epoch := w.bind("web", "node-1")
 	a := w.connect(1)
 	a.open()
-	held := &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}
-	a.report(held)
+	reported := &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}
+	a.report(reported)
 	before := w.cache.View().Revision()
-	if ack := a.report(held); len(ack.GetCommitted()) != 1 {
+	if ack := a.report(reported); len(ack.GetCommitted()) != 1 {
 		t.Errorf("repeated status: %v, want committed", ack)
 	}
 	if after := w.cache.View().Revision(); after != before {
 		t.Errorf("an equal status was written: revision %d after %d", after, before)
 	}
-	stopped := *held
+	stopped := *reported
 	stopped.Stopped = true
 	a.report(&stopped)
-	a.report(held)
+	a.report(reported)
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "web"}))
 	if err != nil || !rec.Value.(*spec.ReportedStatus).Stopped {
 		t.Errorf("stored %+v, %v after Stopped was followed by another status", rec.Value, err)
@@ -424,8 +424,8 @@ func TestAnAgentIsToldWhichOfItsPodsHaveFinished(t *testing.T) {
 	if set := a.open(); set.GetAssignments()[0].GetFinished() {
 		t.Error("a pod without a status is marked as finished")
 	}
-	held := &spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
-	a.report(held)
+	reported := &spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
+	a.report(reported)
 	b := w.connect(2)
 	if set := b.open(); len(set.GetAssignments()) != 1 || !set.GetAssignments()[0].GetFinished() {
 		t.Errorf("after it has succeeded: %v, want it finished", set)
@@ -520,7 +520,7 @@ func TestProbeResultsAreMatchedByHandle(t *testing.T) {
 
 func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 	w := serve(t)
-	held := func(name string, epoch int64) {
+	reported := func(name string, epoch int64) {
 		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}),
 			&spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
 				Containers: []spec.ContainerStatus{
@@ -528,8 +528,8 @@ func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 				},
 			}})
 	}
-	held("web", w.bind("web", "node-1"))
-	held("moved", w.bind("moved", "node-1")-1)
+	reported("web", w.bind("web", "node-1"))
+	reported("moved", w.bind("moved", "node-1")-1)
 	table := probes.New()
 	table.Declare("uid-gone", spec.ObjectName{Name: "gone"}, "node-1", 1, []spec.ProbeState{{}})
 	again := New(Config{}, Deps{Cache: w.cache, Probes: table})

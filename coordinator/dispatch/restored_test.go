@@ -55,18 +55,18 @@ func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {
 
 func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	w := serve(t)
-	held, lost := w.bind("held", "node-1"), w.bind("lost", "node-1")
+	kept, lost := w.bind("kept", "node-1"), w.bind("lost", "node-1")
 	w.afterRestore()
 	a := w.hello(1, 0, true)
 	if !a.recv().GetWelcome().GetAskHoldings() {
 		t.Fatal("the agent is not asked for its local pods")
 	}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: []*agentv1.Holding{
-		{Uid: "uid-held", Epoch: held, Live: true}, {Uid: "uid-lost", Epoch: lost},
+		{Uid: "uid-kept", Epoch: kept, Live: true}, {Uid: "uid-lost", Epoch: lost},
 	}}}})
 	set := a.full()
-	if len(set.GetAssignments()) != 1 || set.GetAssignments()[0].GetEpoch() != held || !set.GetSpareOthers() {
-		t.Fatalf("set %v, want the confirmed pod at epoch %d", set, held)
+	if len(set.GetAssignments()) != 1 || set.GetAssignments()[0].GetEpoch() != kept || !set.GetSpareOthers() {
+		t.Fatalf("set %v, want the confirmed pod at epoch %d", set, kept)
 	}
 	w.restored(false)
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || d.GetAssignments()[0].GetEpoch() != lost || d.GetSpareOthers() {
@@ -79,7 +79,7 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 
 func TestRestoreWindowAssignsNothingToAgentWithoutLocalPodList(t *testing.T) {
 	w := serve(t)
-	w.bind("held", "node-1")
+	w.bind("kept", "node-1")
 	w.afterRestore()
 	a := w.hello(1, 0, false)
 	if a.recv().GetWelcome().GetAskHoldings() {

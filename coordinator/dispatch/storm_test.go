@@ -67,7 +67,7 @@ func BenchmarkStorm(b *testing.B) {
 	}
 	type seat struct {
 		*session
-		held []*spec.ReportedStatus
+		statuses []*spec.ReportedStatus
 	}
 	seats := make([]seat, nodes)
 	for i := range seats {
@@ -94,7 +94,7 @@ func BenchmarkStorm(b *testing.B) {
 			node: node, number: 1, ctx: sctx, cancel: end, woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, 1024),
 		}
 		for j := range pods {
-			seats[i].held = append(seats[i].held, &spec.ReportedStatus{
+			seats[i].statuses = append(seats[i].statuses, &spec.ReportedStatus{
 				UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j), Epoch: epoch, Status: runningStatus(false),
 			})
 		}
@@ -131,7 +131,7 @@ func BenchmarkStorm(b *testing.B) {
 			agents.Go(func() {
 				s := &seats[i]
 				var batch []*musterv1.HeldStatus
-				for _, h := range s.held {
+				for _, h := range s.statuses {
 					input := *h
 					input.Status = runningStatus(ready)
 					batch = append(batch, wire.ReportedStatusToProto(&input))

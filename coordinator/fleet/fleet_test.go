@@ -73,8 +73,8 @@ func TestLookupPodJoinsItsRecords(t *testing.T) {
 		p.Revision != stop || p.PodRevision != rev || p.Current() != nil {
 		t.Errorf("bound: %+v", p)
 	}
-	held := w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Stopped: true})
-	if p := w.pod(); !p.Stopped() || p.Current() == nil || p.ReportedRevision != held || p.Revision != held {
+	reported := w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Stopped: true})
+	if p := w.pod(); !p.Stopped() || p.Current() == nil || p.ReportedRevision != reported || p.Revision != reported {
 		t.Errorf("stopped: %+v", p)
 	}
 }

@@ -41,13 +41,13 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				if rapid.Bool().Draw(r, "deleted") {
 					pod.DeleteTime = time.Unix(1, 0)
 				}
-				held := &spec.ReportedStatus{UID: uid, Epoch: epoch, Stopped: rapid.Bool().Draw(r, "stopped")}
+				reported := &spec.ReportedStatus{UID: uid, Epoch: epoch, Stopped: rapid.Bool().Draw(r, "stopped")}
 				put := rapid.SampledFrom([]store.Write{
 					{Key: store.PodKey(name), Value: pod}, {Key: store.PodKey(name)},
 					{Key: store.BindingKey(name), Value: &spec.Binding{UID: uid, Node: node}}, {Key: store.BindingKey(name)},
 					{Key: store.OldBindingKey(name, 7), Value: &spec.Binding{UID: uid, Node: node, Owner: pod.Owner.UID}},
 					{Key: store.OldBindingKey(name, 7)},
-					{Key: store.StopKey(name), Value: &spec.Stop{Epoch: epoch}}, {Key: store.StatusKey(name), Value: held},
+					{Key: store.StopKey(name), Value: &spec.Stop{Epoch: epoch}}, {Key: store.StatusKey(name), Value: reported},
 					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}}, {
 						Key: store.Key{Family: store.Nodes, Name: node},
 					},
@@ -77,8 +77,8 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				}
 				list[pods[i].Owner.UID] = append(list[pods[i].Owner.UID], &pods[i])
 			}
-			for node, held := range s.ByNode {
-				for _, p := range held {
+			for node, pods := range s.ByNode {
+				for _, p := range pods {
 					if s.Pod(p.Key()) != p {
 						r.Fatalf("%s on %s points to a stale pod", p.Key(), node)
 					}

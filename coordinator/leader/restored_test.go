@@ -12,10 +12,10 @@ import (
 
 func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testing.T) {
 	lead(t, 2, func(w *world) {
-		w.pod("held", spec.Fenced)
+		w.pod("kept", spec.Fenced)
 		w.pod("lost", spec.Fenced)
 		job := w.neverPod(spec.Fenced)
-		held, lost := w.getPod("held"), w.getPod("lost")
+		kept, lost := w.getPod("kept"), w.getPod("lost")
 		state := restore.State{Generation: w.cache.View().Revision() + 1, Longest: time.Minute, Pending: true}
 		text, err := json.Marshal(state)
 		if err != nil {
@@ -23,7 +23,7 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 		}
 		w.put(restore.Key, &spec.Blob{Data: text})
 		time.Sleep(time.Millisecond) // wait for the cache
-		w.window.ReportLocalPods(w.cache.View(), held.Node(), []spec.LocalPod{{UID: "held", Epoch: held.Epoch, Live: true}})
+		w.window.ReportLocalPods(w.cache.View(), kept.Node(), []spec.LocalPod{{UID: "kept", Epoch: kept.Epoch, Live: true}})
 		w.pod("fast", spec.Fast)
 		w.pod("new", spec.Fenced)
 		left, pending := w.window.Pending(w.cache.View())
@@ -45,8 +45,8 @@ func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testin
 		if w.getPod("job").Epoch != job.Epoch {
 			t.Error("a pod with restartPolicy Never has a new epoch")
 		}
-		if got := w.getPod("held"); got.Epoch != held.Epoch {
-			t.Errorf("the confirmed binding has epoch %d, want %d", got.Epoch, held.Epoch)
+		if got := w.getPod("kept"); got.Epoch != kept.Epoch {
+			t.Errorf("the confirmed binding has epoch %d, want %d", got.Epoch, kept.Epoch)
 		}
 		if got := w.getPod("lost"); got.Epoch <= lost.Epoch || got.Node() != lost.Node() || got.Binding.Cause != "restored" {
 			t.Errorf("the unconfirmed binding is %+v at epoch %d, was %d", got.Binding, got.Epoch, lost.Epoch)

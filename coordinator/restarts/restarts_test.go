@@ -379,11 +379,11 @@ func TestReportsFromOtherNodesAreIgnored(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(3, "")
 		w.bind("a")
-		held := w.pods["a"].report
-		held.Deferred = true
-		w.table.Observe("elsewhere", []spec.RestartReport{held})
-		held.Epoch++
-		w.table.Observe("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
+		deferred := w.pods["a"].report
+		deferred.Deferred = true
+		w.table.Observe("elsewhere", []spec.RestartReport{deferred})
+		deferred.Epoch++
+		w.table.Observe("node-a", []spec.RestartReport{deferred, {UID: "none", Epoch: 1}})
 		if s := w.decision(); s.Deferred != 0 {
 			t.Errorf("%+v, want nothing deferred", s)
 		}

@@ -25,7 +25,7 @@ type history struct {
 	now   int
 	node  int
 	epoch int64
-	held  [2]map[int64]*instance
+	local [2]map[int64]*instance
 	moves int
 }
 
@@ -33,12 +33,12 @@ const modelTTL = 10
 
 func (h *history) step(t *rapid.T) {
 	h.now += rapid.IntRange(0, 4).Draw(t, "time")
-	at := h.held[h.node][h.epoch]
+	at := h.local[h.node][h.epoch]
 	switch rapid.SampledFrom([]string{"renew", "renew", "stop", "move", "forget", "nothing"}).Draw(t, "step") {
 	case "renew":
 		if at == nil {
 			at = &instance{}
-			h.held[h.node][h.epoch] = at
+			h.local[h.node][h.epoch] = at
 		}
 		if !at.stopped {
 			at.deadline = h.now + modelTTL
@@ -55,10 +55,10 @@ func (h *history) step(t *rapid.T) {
 		h.node = rapid.IntRange(0, 1).Draw(t, "to")
 		h.moves++
 	case "forget": // agents discard stopped instances that are no longer assigned
-		for _, held := range h.held {
-			for e, i := range held {
+		for _, local := range h.local {
+			for e, i := range local {
 				if i.stopped && e != h.epoch {
-					delete(held, e)
+					delete(local, e)
 				}
 			}
 		}
@@ -69,7 +69,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 	nodes := [2]string{"n0", "n1"}
 	confirmedCount, moved := 0, 0
 	scenario := func(t *rapid.T) {
-		h := &history{epoch: rapid.Int64Range(2, 50).Draw(t, "first"), held: [2]map[int64]*instance{{}, {}}}
+		h := &history{epoch: rapid.Int64Range(2, 50).Draw(t, "first"), local: [2]map[int64]*instance{{}, {}}}
 		for range rapid.IntRange(0, 10).Draw(t, "before") {
 			h.step(t)
 		}
@@ -117,7 +117,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			h.now += rapid.IntRange(0, 6).Draw(t, "late")
 			n := rapid.IntRange(0, 1).Draw(t, "who")
 			var all []spec.LocalPod
-			for e, i := range h.held[n] {
+			for e, i := range h.local[n] {
 				all = append(all, spec.LocalPod{UID: "u", Epoch: e, Live: !i.stopped && i.deadline > h.now})
 			}
 			w.ReportLocalPods(v, nodes[n], all)

@@ -415,7 +415,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 
 func TestDeferredRestartsSetCondition(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
-	held := func(why string) *spec.Condition {
+	limited := func(why string) *spec.Condition {
 		out := Decide(Input{Deployment: w.d, RestartsDeferred: why, Suffix: w.suffix, Now: now})
 		w.d.Status = out.Status
 		for i := range out.Status.Conditions {
@@ -425,18 +425,18 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 		}
 		return nil
 	}
-	if c := held(""); c != nil {
+	if c := limited(""); c != nil {
 		t.Errorf("never deferred: %+v", c)
 	}
-	if c := held("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" ||
+	if c := limited("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" ||
 		c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
-		t.Errorf("held: %+v", c)
+		t.Errorf("limited: %+v", c)
 	}
 	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
 	if c := condition(unknown.Status, "RestartsHeld"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
 		t.Errorf("unknown limiter state: %+v, want the condition unchanged", c)
 	}
-	if c := held(""); c == nil || c.Status != spec.ConditionFalse || c.Reason != "Released" || c.Message != "" {
+	if c := limited(""); c == nil || c.Status != spec.ConditionFalse || c.Reason != "Released" || c.Message != "" {
 		t.Errorf("no longer deferred: %+v", c)
 	}
 }

@@ -56,7 +56,7 @@ type Faults struct {
 	mu      sync.Mutex
 	closed  bool
 	decide  func(Call) Fault
-	held    chan struct{} // non-nil while watches are paused
+	paused  chan struct{} // non-nil while watches are paused
 	broken  error
 	breaker chan struct{} // closed and replaced when watches break
 }
@@ -83,8 +83,8 @@ func (f *Faults) On(decide func(Call) Fault) {
 func (f *Faults) HoldWatches() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.held == nil {
-		f.held = make(chan struct{})
+	if f.paused == nil {
+		f.paused = make(chan struct{})
 	}
 }
 
@@ -92,9 +92,9 @@ func (f *Faults) HoldWatches() {
 func (f *Faults) ReleaseWatches() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.held != nil {
-		close(f.held)
-		f.held = nil
+	if f.paused != nil {
+		close(f.paused)
+		f.paused = nil
 	}
 }
 
@@ -284,16 +284,16 @@ func (w *faultyWatch) run(ctx context.Context) error {
 func (w *faultyWatch) deliver(ctx context.Context, changes store.Changes) (err error, over bool) {
 	for {
 		w.faults.mu.Lock()
-		held := w.faults.held
+		paused := w.faults.paused
 		w.faults.mu.Unlock()
 		out := w.Out
-		if held != nil {
+		if paused != nil {
 			out = nil
 		}
 		select {
 		case out <- changes:
 			return nil, false
-		case <-held:
+		case <-paused:
 		case <-w.breaker:
 			return w.why(), true
 		case <-ctx.Done():
