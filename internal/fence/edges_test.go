@@ -10,8 +10,8 @@ func TestExtendNeverShortensTTL(t *testing.T) {
 	o := NewGrantor("run2", MaxTTL, Record{}, 0, time.Second, time.Second)
 	rec, _ := o.Admit(2*time.Second, webHello)
 	o.Opened(2*time.Second, rec, 5)
-	if held, ok := o.Extend(); !ok || held.TTL != MaxTTL {
-		t.Errorf("extended to %v after acknowledgements of %v", held.TTL, MaxTTL)
+	if extended, ok := o.Extend(); !ok || extended.TTL != MaxTTL {
+		t.Errorf("extended to %v after acknowledgements of %v", extended.TTL, MaxTTL)
 	}
 }
 
@@ -122,8 +122,8 @@ func TestObservedChangeStopsAcks(t *testing.T) {
 
 func TestNewSessionDoesNotUseExtension(t *testing.T) {
 	o := opened(t)
-	held, _ := o.Extend()
-	o.Written(102*time.Second, held, 6)
+	extended, _ := o.Extend()
+	o.Written(102*time.Second, extended, 6)
 	rec, _ := o.Admit(103*time.Second, newHello(2, "i", "b"))
 	o.Opened(103*time.Second, rec, 7)
 	if ttl, err := o.Renew(104*time.Second, 2); err != nil || ttl != t10 {

@@ -154,11 +154,11 @@ func (a *agent) tick() {
 func (a *agent) renew() {
 	n, w := a.n, a.n.w
 	a.number++
-	number, session, full, longest := a.number, n.session, a.full, a.longest()
+	number, session, longest := a.number, n.session, a.longest()
 	a.holder.Sent(session, number, n.clock())
 	// The process may be delayed between recording the send time and sending.
 	w.step(&a.process, w.between(0, ms), func() {
-		a.send(func(r *run) { r.renew(n, session, number, full, longest) })
+		a.send(func(r *run) { r.renew(n, session, number, longest) })
 	})
 }
 

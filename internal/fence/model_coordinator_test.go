@@ -42,7 +42,6 @@ type run struct {
 	start       time.Duration
 	stopping    bool
 	early       bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
-	held        [modelNodes]bool
 }
 
 func (w *world) startRun(after time.Duration) {
@@ -193,7 +192,7 @@ func (r *run) close(n *modelNode, session int64) {
 	r.w.step(&agent.process, r.w.latency(), func() { agent.closeSession(session) })
 }
 
-func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longest time.Duration) {
+func (r *run) renew(n *modelNode, session int64, number uint64, longest time.Duration) {
 	c, o := r.conns[n.id], r.grantors[n.id]
 	if c == nil || c.n != n || c.session != session {
 		r.close(n, session)
@@ -207,7 +206,6 @@ func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longe
 	if r.early {
 		ttl = ShutdownTTL
 	}
-	r.held[n.id] = true
 	if !r.w.chance(r.w.f.loss) {
 		agent := n.agent
 		r.w.step(&agent.process, r.w.latency(), func() { agent.ack(session, number, ttl) })
@@ -341,7 +339,7 @@ func (r *run) lead() {
 func (r *run) shutDown() {
 	w := r.w
 	w.logf("%s shuts down gracefully", r.id)
-	r.stopping, r.held = true, [modelNodes]bool{}
+	r.stopping = true
 	r.early = w.bug == bugEarlyExtension
 	for i, o := range r.grantors {
 		rec, ok := o.Extend()
@@ -352,7 +350,6 @@ func (r *run) shutDown() {
 		r.writeLease(i, rec, revision, func(rev int64, err error) {
 			if err == nil {
 				o.Written(r.on.clock(), rec, rev)
-				r.held[i] = false
 			}
 		})
 	}

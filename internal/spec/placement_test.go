@@ -98,11 +98,11 @@ func TestPodTermMatchesOnlyItsNamespaces(t *testing.T) {
 
 func TestPlacementErrorsNameTheField(t *testing.T) {
 	const (
-		node   = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms"
-		wish   = "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution"
-		near   = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution"
-		apart  = "spec.affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution"
-		spread = "spec.topologySpreadConstraints"
+		node      = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms"
+		preferred = "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution"
+		affinity  = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+		anti      = "spec.affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution"
+		spread    = "spec.topologySpreadConstraints"
 	)
 	tolerates := func(t spec.Toleration) func(*spec.Pod) {
 		return func(p *spec.Pod) { p.Spec.Tolerations = []spec.Toleration{t} }
@@ -180,22 +180,22 @@ func TestPlacementErrorsNameTheField(t *testing.T) {
 			node + `[0].matchFields[0].key: Invalid value: "metadata.uid": not a valid field selector key`,
 		}},
 		"weight too large": {func(p *spec.Pod) { p.Spec.Affinity.Node.Preferred = []spec.PreferredNodeTerm{{Weight: 101}} }, []string{
-			wish + "[0].weight: Invalid value: 101: must be in the range 1-100",
+			preferred + "[0].weight: Invalid value: 101: must be in the range 1-100",
 		}},
 		"invalid topology key and namespace": {func(p *spec.Pod) {
 			p.Spec.Affinity.Pod.Required = []spec.PodTerm{{Namespaces: []string{"A"}}}
 		}, []string{
-			near + `[0].namespaces[0]: Invalid value: "A": ` + badName,
-			near + "[0].topologyKey: Required value: can not be empty",
-			near + `[0].topologyKey: Invalid value: "": ` + badKey,
+			affinity + `[0].namespaces[0]: Invalid value: "A": ` + badName,
+			affinity + "[0].topologyKey: Required value: can not be empty",
+			affinity + `[0].topologyKey: Invalid value: "": ` + badKey,
 		}},
 		"invalid selector and weight": {func(p *spec.Pod) {
 			p.Spec.Affinity.PodAnti.Preferred = []spec.WeightedPodTerm{
 				{Term: spec.PodTerm{TopologyKey: "zone", Selector: &spec.Selector{Expressions: []spec.SelectorExpression{{Key: "a", Operator: "Gt"}}}}},
 			}
 		}, []string{
-			apart + "[0].weight: Invalid value: 0: must be in the range 1-100",
-			apart + `[0].podAffinityTerm.labelSelector.matchExpressions[0].operator: Invalid value: "Gt": not a valid selector operator`,
+			anti + "[0].weight: Invalid value: 0: must be in the range 1-100",
+			anti + `[0].podAffinityTerm.labelSelector.matchExpressions[0].operator: Invalid value: "Gt": not a valid selector operator`,
 		}},
 		"valid constraint": {spreads(even), nil},
 		"duplicate constraint": {
