@@ -141,8 +141,8 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, er
 		a.lose()
 	}
 	err = f.waitFor(ctx, "the pods of lost nodes to be placed again", func() (string, error) {
-		if held := f.assigned(); held != all {
-			return fmt.Sprintf("%d of %d are assigned", held, all), nil
+		if assigned := f.assigned(); assigned != all {
+			return fmt.Sprintf("%d of %d are assigned", assigned, all), nil
 		}
 		return "", nil
 	})
