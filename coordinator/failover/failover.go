@@ -12,9 +12,9 @@
 // The leader checks an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
 // also asks other nodes, the witnesses, to try the same (signals.go).
 //
-// To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen if many nodes are
-// lost and witnesses have not confirmed the loss. It is also frozen while the coordinator reaches fewer than half of the other
-// machines (freeze.go). After such an outage and after a leader change, agents get extra time to reconnect (reconnect.go).
+// To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen, and no pod
+// moves, while the coordinator may be at fault. freeze.go has the conditions. After an outage of the coordinator's network, and after
+// a leader change, agents get extra time to reconnect (reconnect.go).
 //
 // move.go records how long each phase of a failover took.
 //

@@ -11,27 +11,61 @@ import (
 // decideFreeze either freezes failover, or copies the lost nodes to p.Evacuate. Freezing protects against faults on the
 // coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
 //
-// A mass loss means that more than a third of the Ready nodes, and at least three, were lost within lossWindow. Failover freezes:
-//
-//   - after a mass loss that leaves fewer than half of the nodes Ready,
-//   - after a mass loss that witnesses have not confirmed,
-//   - while the coordinator is isolated (see isIsolated), if an Unreachable node has pods, and
-//   - while the coordinator reaches no other machine at all, if any node is lost.
-//
-// The freeze lasts until enough nodes return, witnesses confirm the loss, or a user resumes failover. It has no timeout, and
-// continues under a new leader.
+// A freeze has no timeout, and continues under a new leader. It ends when its cause ends, or when a user resumes failover.
+// docs/failover.md describes the rule under "When failover freezes".
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
-	recentlyReady, readyNow := 0, 0
-	recent := map[string]bool{} // recently lost nodes, including those whose pods have already moved
-	recentHavePods, unreachableHavePods := false, false
+	c := t.countNodes(in)
+	unconfirmed := c.massLoss() && !t.confirmLosses(p, in, &c)
+	t.freezeReason = ""
+	switch {
+	case in.Now < t.resumedUntil: // a user has resumed failover
+	case c.massLoss() && 2*c.readyNow < c.readyBefore:
+		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
+			len(c.recentlyLost), c.readyBefore, c.readyNow)
+	case unconfirmed:
+		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(c.recentlyLost), c.readyBefore)
+	case t.isolated && c.podsOnUnreachable,
+		t.isolated && in.reachable == 0 && len(lost) > 0:
+		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed",
+			in.reachable, in.machines)
+	}
+	if t.freezeReason != "" {
+		t.lostAtFreeze, t.readyAtFreeze = c.recentlyLost, c.readyBefore
+		p.Frozen = t.freezeReason
+		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
+		return
+	}
+	t.lostAtFreeze = nil
+	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
+	if c.massLoss() || isMassLoss(len(lost), c.readyNow+len(lost)) {
+		p.MovesPerSecond = max(1, in.SpareCapacity/5)
+	}
+	p.Evacuate = lost
+}
+
+// nodeCounts contains the figures on which decideFreeze bases its decision.
+type nodeCounts struct {
+	// recentlyLost contains the nodes that were lost within lossWindow, even if their pods have already moved.
+	recentlyLost map[string]bool
+	// readyBefore is the number of Ready nodes before these losses.
+	readyBefore int
+	readyNow    int
+	// podsOnLost is true if a recently lost node still has pods.
+	podsOnLost bool
+	// podsOnUnreachable is true if a node on another machine has pods and has been Unreachable for NotReadyAfter.
+	podsOnUnreachable bool
+}
+
+func (t *Tracker) countNodes(in *Input) nodeCounts {
+	c := nodeCounts{recentlyLost: map[string]bool{}}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
 		if n.verdict == spec.VerdictReady {
-			readyNow++
+			c.readyNow++
 		}
 		if n.verdict == spec.VerdictUnreachable && n.notReady && s.HasPods && !s.Local {
-			unreachableHavePods = true
+			c.podsOnUnreachable = true
 		}
 		isLost := n.verdict == spec.VerdictLost
 		if n.staleVerdict { // the node has no current verdict, so it counts only if it caused the current freeze
@@ -40,57 +74,41 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 		switch {
 		case !n.wasReady():
 		case isLost && t.countsAsRecent(s.Node, n, in.Now):
-			recent[s.Node] = true
-			recentHavePods = recentHavePods || s.HasPods
-			recentlyReady++
+			c.recentlyLost[s.Node] = true
+			c.podsOnLost = c.podsOnLost || s.HasPods
+			c.readyBefore++
 		case n.lastReady >= in.Now-lossWindow:
-			recentlyReady++
+			c.readyBefore++
 		}
 	}
 	if t.lostAtFreeze != nil {
-		recentlyReady = max(recentlyReady, t.readyAtFreeze)
+		c.readyBefore = max(c.readyBefore, t.readyAtFreeze)
 	}
-	massLoss := recentHavePods && isMassLoss(len(recent), recentlyReady)
-	confirmed := true
-	if massLoss {
-		for i := range in.Nodes {
-			switch s := &in.Nodes[i]; {
-			case !recent[s.Node]:
-			case t.confirmed(s, in):
-				p.Check[s.Node] = min(p.Check[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
-			default:
-				confirmed = false
-				p.Check[s.Node] = max(p.Check[s.Node], min(readyNow, maxWitnesses))
-			}
-		}
-	}
-	t.freezeReason = ""
-	switch {
-	case in.Now < t.resumedUntil:
-	case massLoss && 2*readyNow < recentlyReady:
-		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
-			len(recent), recentlyReady, readyNow)
-	case massLoss && !confirmed:
-		t.freezeReason = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), recentlyReady)
-	case t.isolated && unreachableHavePods,
-		t.isolated && in.reachable == 0 && len(lost) > 0:
-		t.freezeReason = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed",
-			in.reachable, in.machines)
-	}
-	if t.freezeReason != "" {
-		t.lostAtFreeze, t.readyAtFreeze = recent, recentlyReady
-		p.Frozen = t.freezeReason
-		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
-		return
-	}
-	t.lostAtFreeze = nil
-	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
-	if massLoss || isMassLoss(len(lost), readyNow+len(lost)) {
-		p.MovesPerSecond = max(1, in.SpareCapacity/5)
-	}
-	p.Evacuate = lost
+	return c
 }
 
+// massLoss reports whether many nodes were lost recently, and pods are still waiting to leave them.
+func (c *nodeCounts) massLoss() bool {
+	return c.podsOnLost && isMassLoss(len(c.recentlyLost), c.readyBefore)
+}
+
+// confirmLosses reports whether all recent losses are confirmed. It makes the plan ask more witnesses about the unconfirmed ones.
+func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
+	all := true
+	for i := range in.Nodes {
+		switch s := &in.Nodes[i]; {
+		case !c.recentlyLost[s.Node]:
+		case t.confirmed(s, in):
+			p.Check[s.Node] = min(p.Check[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
+		default:
+			all = false
+			p.Check[s.Node] = max(p.Check[s.Node], min(c.readyNow, maxWitnesses))
+		}
+	}
+	return all
+}
+
+// isMassLoss reports whether at least three nodes are lost, and more than a third of the total.
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
 // isIsolated reports whether the coordinator reaches fewer than half of the other machines. Its own network may then have failed.
