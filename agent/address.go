@@ -54,7 +54,7 @@ func (a *address) update(local netip.Addr) bool {
 	wake.Clear(a.lost) // drop any old notification, which would end the new session
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, connected := localaddr.Find(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
+	if _, connected := localaddr.State(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
 		return false
 	}
 	a.log.Warn("the node's address has changed", "address", local, "was", a.ip)
@@ -75,7 +75,7 @@ func shouldFollow(current, local netip.Addr, connected bool) bool {
 func (a *address) Run(ctx context.Context) error {
 	was := true
 	for wake.Sleep(ctx, addressCheckInterval) {
-		present, _ := localaddr.Find(a.IP())
+		present, _ := localaddr.State(a.IP())
 		if was && !present && !a.fixed {
 			wake.Notify(a.lost)
 		}

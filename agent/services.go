@@ -87,7 +87,7 @@ func onOtherMachine(e spec.Endpoint) bool {
 	if err != nil || ip.IsLoopback() {
 		return false
 	}
-	local, _ := localaddr.Find(ip)
+	local, _ := localaddr.State(ip)
 	return !local
 }
 

@@ -33,7 +33,7 @@ func (r *run) chooseAddresses() (err error) {
 	rpc, https := r.apiListener.Addr().(*net.TCPAddr), r.httpListener.Addr().(*net.TCPAddr)
 	r.host = cmp.Or(r.cfg.Advertise, rpc.IP.String())
 	if r.cfg.Advertise == "" && rpc.IP.IsUnspecified() {
-		if r.detectedIP, err = localaddr.Own(); err != nil {
+		if r.detectedIP, err = localaddr.Advertised(); err != nil {
 			r.log.Warn("other machines can't reach this coordinator: pass --advertise", "advertised", loopback.String(), "err", err)
 			r.detectedIP = loopback
 		}
@@ -74,14 +74,14 @@ const addressCheckInterval = 2 * time.Second
 // watchAddress returns errAddressChanged when the machine has a new address in place of the advertised one. It returns nil when ctx
 // is canceled.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
-	find := localaddr.Own
-	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
+	find := localaddr.Advertised
+	if ip, err := localaddr.OfDefaultRoute(); err == nil && ip == advertised {
 		// The advertised address belongs to the default route, so look for a new address only on that route. During a network
-		// outage, localaddr.Own might return the address of a container bridge.
-		find = localaddr.Routed
+		// outage, localaddr.Advertised might return the address of a container bridge.
+		find = localaddr.OfDefaultRoute
 	}
 	for wake.Sleep(ctx, addressCheckInterval) {
-		if present, _ := localaddr.Find(advertised); present && advertised != loopback {
+		if present, _ := localaddr.State(advertised); present && advertised != loopback {
 			continue
 		}
 		if now, err := find(); err == nil && now != advertised {

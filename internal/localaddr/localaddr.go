@@ -1,4 +1,4 @@
-// Package localaddr finds the addresses of this machine.
+// Package localaddr finds the IP address at which other machines can reach this one, and checks whether this machine still has it.
 package localaddr
 
 import (
@@ -20,9 +20,9 @@ const bridgePrefix = "muster-"
 // or several.
 var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
-// Find reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
+// State reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
 // it returns true for both.
-func Find(ip netip.Addr) (assigned, connected bool) {
+func State(ip netip.Addr) (assigned, hasCarrier bool) {
 	family := netlink.FAMILY_V4
 	if ip.Is6() {
 		family = netlink.FAMILY_V6
@@ -42,10 +42,10 @@ func Find(ip netip.Addr) (assigned, connected bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Own returns the address to advertise to other machines. This is the source address of the default route. Without a default
-// route, Own returns the machine's only usable address, or ErrNoUniqueAddress if there are none or several.
-func Own() (netip.Addr, error) {
-	if ip, err := Routed(); err == nil {
+// Advertised returns the address to advertise to other machines. This is the source address of the default route. Without a default
+// route, Advertised returns the machine's only usable address, or ErrNoUniqueAddress if there are none or several.
+func Advertised() (netip.Addr, error) {
+	if ip, err := OfDefaultRoute(); err == nil {
 		return ip, nil
 	}
 	links, err := net.Interfaces()
@@ -70,8 +70,8 @@ func Own() (netip.Addr, error) {
 	return uniqueAddress(found)
 }
 
-// Routed returns the source address of this machine's default route. It fails if there is no default route.
-func Routed() (netip.Addr, error) {
+// OfDefaultRoute returns the source address of this machine's default route. It fails if there is no default route.
+func OfDefaultRoute() (netip.Addr, error) {
 	// Connecting a UDP socket selects a source address without sending a packet.
 	conn, err := net.Dial("udp", "192.0.2.1:9")
 	if err != nil {

@@ -35,10 +35,10 @@ func TestChoosesUniqueGlobalAddress(t *testing.T) {
 }
 
 func TestFindsAddressesOfThisMachine(t *testing.T) {
-	if assigned, connected := Find(netip.MustParseAddr("127.0.0.1")); !assigned || !connected {
+	if assigned, connected := State(netip.MustParseAddr("127.0.0.1")); !assigned || !connected {
 		t.Errorf("127.0.0.1: assigned %v, connected %v", assigned, connected)
 	}
-	if assigned, connected := Find(netip.MustParseAddr("192.0.2.7")); assigned || connected {
+	if assigned, connected := State(netip.MustParseAddr("192.0.2.7")); assigned || connected {
 		t.Errorf("192.0.2.7: assigned %v, connected %v", assigned, connected)
 	}
 }
