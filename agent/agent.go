@@ -76,7 +76,7 @@ type Agent struct {
 	services       *services
 	dns            *dns.Server
 	attempter      *probe.Attempter
-	reports        *runner.Reports
+	reports        *runner.ProbeReports
 	results        *session.Results
 	probing        *Probing
 	usage          *usage.Meter
@@ -227,7 +227,7 @@ func (a *Agent) buildRunner(context.Context) error {
 	}
 	a.usage = usage.New(usage.Config{Node: a.cfg.Node, Machine: usage.Machine, Self: usage.Self, Probes: a.probing.Lateness}, a.runtime, a.log)
 	deps := runner.Deps{
-		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, Reports: a.reports, Events: a.events, Log: a.log,
+		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, ProbeReports: a.reports, Events: a.events, Log: a.log,
 		ProbeUsage: a.probing.Usage, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.request, HTTPHook: a.attempter.HTTPHook,
 	}
 	if a.podNet != nil {

@@ -21,7 +21,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable(), MaxPods: container.MaxPods,
 		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: supervisor.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
-		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: runner.AllowedHostPaths(a.cfg.HostPathAllow),
+		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: runner.WithResolvedPaths(a.cfg.HostPathAllow),
 	}
 	if uts := new(unix.Utsname); unix.Uname(uts) == nil {
 		fixed.Kernel = unix.ByteSliceToString(uts.Release[:])

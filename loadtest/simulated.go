@@ -385,7 +385,7 @@ func (p *simulatedPods) count() (n int) {
 }
 
 func (p *simulatedPods) Acked([]container.PodRef, []container.PodRef) {}
-func (p *simulatedPods) Configure(runner.Configs)                     {}
+func (p *simulatedPods) Configure(runner.ConfigUpdate)                {}
 func (p *simulatedPods) Reopen() <-chan struct{}                      { return nil }
 
 var errSimulated = fmt.Errorf("a simulated agent runs no containers: %w", runner.ErrNotFound)

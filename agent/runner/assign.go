@@ -103,9 +103,9 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	}
 	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
 	pe.limiter.enable(a.LimitRestarts)
-	if !pe.fenced || r.session > pe.fencedSession {
+	if !pe.leaseExpired || r.session > pe.expiredInSession {
 		pe.machine.Reassigned()
-		pe.fenced = false
+		pe.leaseExpired = false
 	}
 	if pe.stopped {
 		r.queueStatusLocked(pe) // the pod will not start again, so remind the coordinator that it has stopped

@@ -117,10 +117,10 @@ type Deps struct {
 	// ports. If PublishPorts is nil, pods with host ports are refused.
 	PublishPorts func(uid string, ports []spec.Port) error
 	// Lease is the node's lease. If it is nil, fenced pods are refused.
-	Lease   Lease
-	Prober  Prober
-	Reports *Reports
-	Events  Events
+	Lease        Lease
+	Prober       Prober
+	ProbeReports *ProbeReports
+	Events       Events
 	// ProbeUsage returns the total CPU time that a probe has used, and the number of attempts that were measured. It is required
 	// if ProbeCPUWarning is set, and must not block or call the runner.
 	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)

@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Configs is an update of the ConfigMaps and Secrets that the node's pods use.
-type Configs struct {
+// ConfigUpdate is an update of the ConfigMaps and Secrets that the node's pods use.
+type ConfigUpdate struct {
 	// Full means that Values is complete. If a pod refers to an object that is not in Values, that object does not exist.
 	Full bool
 	// Values has the data of new and changed objects. The sender must not modify it afterwards.
@@ -55,7 +55,7 @@ func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
 
 // Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the background. Environment variables
 // change at the next start of a container.
-func (r *Runner) Configure(c Configs) {
+func (r *Runner) Configure(c ConfigUpdate) {
 	r.configs.mu.Lock()
 	if c.Full {
 		r.configs.values, r.configs.known = map[spec.ConfigKey]map[string][]byte{}, true

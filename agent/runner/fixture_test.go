@@ -43,7 +43,7 @@ type fixture struct {
 
 	mu      sync.Mutex
 	rows    map[spec.ProbeID]prober.Target
-	reports *runner.Reports
+	reports *runner.ProbeReports
 	pulls   []spec.ProbeID
 	events  []string
 	slots   map[string]int
@@ -232,9 +232,9 @@ func newFixture(t *testing.T) *fixture {
 // start creates and runs a runner. Calling b.stop ends it and leaves the pods running.
 func (b *fixture) start() {
 	b.t.Helper()
-	b.reports = runner.NewReports()
+	b.reports = runner.NewProbeReports()
 	deps := runner.Deps{
-		Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
+		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	}
 	if b.published != nil {

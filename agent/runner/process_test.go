@@ -51,7 +51,7 @@ func startNode(t *testing.T, dir string) *node {
 	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1",
 		Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
 		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{
-		Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses,
+		Runtime: runtime, ProbeReports: runner.NewProbeReports(), Addresses: addresses,
 		Prober: &fixture{rows: map[spec.ProbeID]prober.Target{}}, Events: n.events, Log: log,
 	})
 	if err != nil {

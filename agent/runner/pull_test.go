@@ -184,7 +184,7 @@ func TestLatePullSecretEndsTheBackOff(t *testing.T) {
 		b.run(p)
 		b.wantAfter(time.Second, "ErrImagePull")
 		b.wantEvent("Warning FailedToRetrieveImagePullSecret Unable to retrieve some image pull secrets (login)")
-		b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
+		b.r.Configure(runner.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
 		b.wantAfter(2*time.Second, "repo@pulled")
 	})
 }

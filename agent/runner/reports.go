@@ -8,22 +8,22 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Reports is a queue that passes probe reports from the prober to the Runner. It has its own lock. Using Runner.mu could
+// ProbeReports is a queue that passes probe reports from the prober to the Runner. It has its own lock. Using Runner.mu could
 // deadlock, because the Runner holds Runner.mu while it calls the prober.
-type Reports struct {
+type ProbeReports struct {
 	added chan struct{}
 
 	mu     sync.Mutex
 	latest map[spec.ProbeID]prober.Report
 }
 
-// NewReports returns an empty queue.
-func NewReports() *Reports {
-	return &Reports{added: make(chan struct{}, 1), latest: map[spec.ProbeID]prober.Report{}}
+// NewProbeReports returns an empty queue.
+func NewProbeReports() *ProbeReports {
+	return &ProbeReports{added: make(chan struct{}, 1), latest: map[spec.ProbeID]prober.Report{}}
 }
 
 // Add queues a report without blocking. It replaces any queued report of the same probe.
-func (q *Reports) Add(rep prober.Report) {
+func (q *ProbeReports) Add(rep prober.Report) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.latest[rep.ID] = rep
@@ -31,7 +31,7 @@ func (q *Reports) Add(rep prober.Report) {
 }
 
 // take empties the queue and returns the reports by pod UID.
-func (q *Reports) take() map[string][]prober.Report {
+func (q *ProbeReports) take() map[string][]prober.Report {
 	q.mu.Lock()
 	reports := q.latest
 	q.latest = map[spec.ProbeID]prober.Report{}

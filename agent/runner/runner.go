@@ -82,12 +82,12 @@ type podEntry struct {
 	stopped bool
 	// stopSaved means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
 	stopSaved bool
-	// fenced means that the pod was killed because its lease expired.
-	fenced bool
-	// fencedSession is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
+	// leaseExpired means that the pod was killed because its lease expired.
+	leaseExpired bool
+	// expiredInSession is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
 	// start again.
-	fencedSession int64
-	slot          int
+	expiredInSession int64
+	slot             int
 	// decided is when the pod's state machine last ran.
 	decided time.Time
 	// recheck is when the pod's state machine must run again, or zero if no time is set.
@@ -165,7 +165,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-r.wake:
-		case <-r.deps.Reports.added:
+		case <-r.deps.ProbeReports.added:
 		case <-timer.C:
 		}
 		next := r.syncDue()
@@ -186,7 +186,7 @@ func (r *Runner) Run(ctx context.Context) error {
 // syncDue applies the queued probe reports and runs the state machines of the pods that need it. It returns the time at which it
 // should be called again.
 func (r *Runner) syncDue() (next time.Time) {
-	byUID := r.deps.Reports.take()
+	byUID := r.deps.ProbeReports.take()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -379,9 +379,9 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	for _, e := range plan.Events {
 		r.eventLocked(pe, e)
 	}
-	fenced := plan.Fenced && !pe.fenced
+	fenced := plan.Fenced && !pe.leaseExpired
 	if fenced {
-		pe.fenced, pe.fencedSession = true, r.session
+		pe.leaseExpired, pe.expiredInSession = true, r.session
 		r.deps.Log.Warn("pod stopped because its lease expired", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		wake.Notify(r.reopen)
 	}

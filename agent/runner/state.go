@@ -102,7 +102,7 @@ func (r *Runner) load() error {
 		pe.failover, pe.serviceLinks = rec.Failover, rec.ServiceLinks
 		pe.limiter.restore(rec.Limiter)
 		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
-		if pe.fenced = rec.Checkpoint.Fenced; pe.fenced {
+		if pe.leaseExpired = rec.Checkpoint.Fenced; pe.leaseExpired {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}

@@ -60,7 +60,7 @@ func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	var all []spec.LocalPod
 	for _, pe := range r.pods {
 		one := spec.LocalPod{UID: pe.ref.UID, Epoch: pe.ref.Epoch}
-		if pe.machine != nil && !pe.stopped && !pe.removed && !pe.fenced {
+		if pe.machine != nil && !pe.stopped && !pe.removed && !pe.leaseExpired {
 			one.Final = pe.status.Phase.Final()
 			if pe.class == spec.Fenced {
 				one.Live = r.deps.Lease != nil && r.deps.Lease.Live(pe.ref.UID, pe.ref.Epoch)

@@ -119,7 +119,7 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 
 // allowed returns the outermost --host-path-allow directory that contains the path. It also returns the path relative to that directory.
 func (r *Runner) allowed(path string) (within, name string) {
-	for _, dir := range AllowedHostPaths(r.cfg.HostPathAllow) {
+	for _, dir := range WithResolvedPaths(r.cfg.HostPathAllow) {
 		rel, err := filepath.Rel(dir, path)
 		if err == nil && filepath.IsLocal(rel) && (within == "" || len(dir) < len(within)) {
 			within, name = dir, rel
@@ -181,9 +181,9 @@ func resolve(path string) string {
 	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
 }
 
-// AllowedHostPaths returns the given directories. If the path of a directory contains symbolic links, the result also includes
+// WithResolvedPaths returns the given directories. If the path of a directory contains symbolic links, the result also includes
 // the resolved path.
-func AllowedHostPaths(allow []string) (all []string) {
+func WithResolvedPaths(allow []string) (all []string) {
 	for _, dir := range allow {
 		all = append(all, filepath.Clean(dir))
 		if real := resolve(dir); real != all[len(all)-1] {

@@ -21,7 +21,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 	var set runner.Assignments
 	var parts networkParts
 	var services spec.ServiceUpdate
-	var configs runner.Configs
+	var configs runner.ConfigUpdate
 	for {
 		m, err := o.stream.Recv()
 		if err != nil {
@@ -64,7 +64,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_Configs:
 			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
 				o.deps.Pods.Configure(configs)
-				configs = runner.Configs{}
+				configs = runner.ConfigUpdate{}
 			}
 		case *agentv1.ConnectResponse_RestartGuards:
 			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
@@ -145,7 +145,7 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 }
 
 // mergeConfigs adds the ConfigMaps and Secrets from one message to the update u. An update may be split into several messages.
-func mergeConfigs(u *runner.Configs, pb *agentv1.Configs) {
+func mergeConfigs(u *runner.ConfigUpdate, pb *agentv1.Configs) {
 	if u.Values == nil {
 		u.Values = map[spec.ConfigKey]map[string][]byte{}
 	}

@@ -80,7 +80,7 @@ type Pods interface {
 	LocalPods(ctx context.Context) []spec.LocalPod
 	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 	Acked(committed, notYours []container.PodRef)
-	Configure(c runner.Configs)
+	Configure(c runner.ConfigUpdate)
 	SetRestartPermits(all []spec.RestartPermit)
 	Disconnected()
 	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)

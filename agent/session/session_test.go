@@ -122,7 +122,7 @@ func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = append(l.acked, fmt.Sprintf("%d/%d %v", session, n, ttl))
 }
 
-func (w *world) Configure(runner.Configs) {}
+func (w *world) Configure(runner.ConfigUpdate) {}
 
 func (w *world) SetRestartPermits(all []spec.RestartPermit) {
 	w.mu.Lock()
