@@ -128,14 +128,14 @@ const (
 // Dirs lists a pod's world-writable directories.
 type Dirs struct {
 	// Pod is the directory that the environment variable MUSTER_POD_DIR points to. It contains the file "epoch", which stores the
-	// pod's epoch. A container that runs from an image sees the directory at ImagePodDir.
+	// pod's epoch. A container that runs from an image sees the directory at PodDirInImage.
 	Pod string
 	// Home and Tmp are $HOME and $TMPDIR for containers that run a host program instead of an image.
 	Home, Tmp string
 }
 
-// ImagePodDir is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.
-const ImagePodDir = "/dev/muster"
+// PodDirInImage is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.
+const PodDirInImage = "/dev/muster"
 
 // A pod's user namespace maps the IDs 0 to MappedIDs-1 to the host IDs starting at FirstMappedID. Neither useradd nor systemd
 // assigns that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.

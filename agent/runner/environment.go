@@ -42,7 +42,7 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 			return cfg, nil, fmt.Errorf("lifecycle.stopSignal: %w", err)
 		}
 	}
-	env := newEnvironment("MUSTER_POD_DIR=" + container.ImagePodDir)
+	env := newEnvironment("MUSTER_POD_DIR=" + container.PodDirInImage)
 	if img == nil {
 		dirs := r.deps.Runtime.Dirs(ref)
 		env = newEnvironment("PATH="+r.cfg.Path, "HOME="+dirs.Home, "TMPDIR="+dirs.Tmp, "MUSTER_POD_DIR="+dirs.Pod)

@@ -99,7 +99,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 				got.Env[name] += value
 			}
 			want := result{Argv: "cmd", Dir: "/", Groups: []int{0}, Env: map[string]string{"PATH": defaultPath, "HOME": "/root",
-				"HOSTNAME": "web-0", "MUSTER_EPOCH": "1", "MUSTER_POD_UID": "u", "MUSTER_POD_DIR": container.ImagePodDir}}
+				"HOSTNAME": "web-0", "MUSTER_EPOCH": "1", "MUSTER_POD_UID": "u", "MUSTER_POD_DIR": container.PodDirInImage}}
 			tt.want(&want)
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)

@@ -82,7 +82,9 @@ func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image
 	if err != nil {
 		return nil, err
 	}
-	image := &supervisor.Image{ID: c.Image, LayerDir: layers.Dir, Layers: layers.Names, Volumes: c.ImageVolumes, PodDir: container.ImagePodDir}
+	image := &supervisor.Image{
+		ID: c.Image, LayerDir: layers.Dir, Layers: layers.Names, Volumes: c.ImageVolumes, PodDir: container.PodDirInImage,
+	}
 	if p.rec.UserNamespace {
 		image.Users = podUsers
 	}
