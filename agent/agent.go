@@ -184,7 +184,7 @@ func (a *Agent) openLease(context.Context) error {
 	a.lease, err = lease.New(lease.Config{
 		Dir: a.dir.Path(), Here: fence.Incarnation{Boot: supervisor.BootID(), Directory: place.Directory, Machine: place.Machine},
 		Page: func() lease.Page { return a.guard.Page() }, Now: supervisor.Boottime,
-	}, newInstance)
+	}, newDataDirID)
 	if err == nil && a.lease.Moved() {
 		a.log.Warn("the data directory has been copied or moved: the node can join once the original's lease has expired",
 			"directory", a.dir.Path())
@@ -192,7 +192,7 @@ func (a *Agent) openLease(context.Context) error {
 	return err
 }
 
-func newInstance() string {
+func newDataDirID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])

@@ -65,8 +65,8 @@ type Config struct {
 	Log         *slog.Logger
 }
 
-// MaxProbeCPUWarning is the largest valid Config.ProbeCPUWarning.
-const MaxProbeCPUWarning = 100
+// MaxProbeCPUWarningPercent is the largest valid Config.ProbeCPUWarning.
+const MaxProbeCPUWarningPercent = 100
 
 // MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
 const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
@@ -83,8 +83,8 @@ func New(cfg Config) (*Agent, error) {
 	case !slices.Contains([]string{"", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse}, cfg.Images):
 		return nil, fmt.Errorf("images: %q, must be run, ignore or refuse", cfg.Images)
 	}
-	if cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarning {
-		return nil, fmt.Errorf("probe CPU warning: %d percent, must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarning)
+	if cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarningPercent {
+		return nil, fmt.Errorf("probe CPU warning: %d percent, must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarningPercent)
 	}
 	if n := cfg.ProbeHistoryMiB; n != 0 && (n < MinProbeHistoryMiB || n > MaxProbeHistoryMiB) {
 		return nil, fmt.Errorf("probe history: %d MiB, must be 0 or %d to %d", n, MinProbeHistoryMiB, MaxProbeHistoryMiB)

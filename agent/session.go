@@ -98,7 +98,7 @@ func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
 	to := d.join[int(d.current.Load())%len(d.join)]
 	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
-	opts := append(session.DialOptions(len(d.join)), session.WithDialer(connected), grpc.WithTransportCredentials(creds))
+	opts := append(session.DialOptions(len(d.join)), session.WithTCP(connected), grpc.WithTransportCredentials(creds))
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 

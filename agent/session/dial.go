@@ -24,9 +24,9 @@ const (
 	window = 1 << 20
 )
 
-// WithDialer returns the option that opens a session's TCP connections. If connected is not nil, it is called with the local
+// WithTCP returns the option that opens a session's TCP connections. If connected is not nil, it is called with the local
 // address of each connection before any data is sent.
-func WithDialer(connected func(local netip.Addr)) grpc.DialOption {
+func WithTCP(connected func(local netip.Addr)) grpc.DialOption {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	return grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dialer.DialContext(ctx, "tcp", address)
@@ -44,7 +44,7 @@ func DialOptions(coordinators int) []grpc.DialOption {
 		handshake = singleHandshakeTimeout
 	}
 	return []grpc.DialOption{
-		WithDialer(nil),
+		WithTCP(nil),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: handshake,

@@ -90,7 +90,7 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "maximum processes and threads per pod (needs cgroups); 0 means no limit")
 	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10,
 		fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; "+
-			"0 disables it", agent.MaxProbeCPUWarning))
+			"0 disables it", agent.MaxProbeCPUWarningPercent))
 	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64,
 		fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only",
 			agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
@@ -107,8 +107,8 @@ func (s *agentFlags) checkAgent() error {
 		return cli.Usagef("--node is required: this node's name")
 	case s.podPIDs < 0:
 		return cli.Usagef("--pod-pids-limit %d: must not be negative", s.podPIDs)
-	case s.probeCPUWarning < 0 || s.probeCPUWarning > agent.MaxProbeCPUWarning:
-		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", s.probeCPUWarning, agent.MaxProbeCPUWarning)
+	case s.probeCPUWarning < 0 || s.probeCPUWarning > agent.MaxProbeCPUWarningPercent:
+		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", s.probeCPUWarning, agent.MaxProbeCPUWarningPercent)
 	case s.probeHistoryMiB != 0 && (s.probeHistoryMiB < agent.MinProbeHistoryMiB || s.probeHistoryMiB > agent.MaxProbeHistoryMiB):
 		return cli.Usagef("--probe-history-mib %d: must be 0 or %d to %d", s.probeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
 	case len(s.join) == 0:
