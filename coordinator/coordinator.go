@@ -63,7 +63,7 @@ type Config struct {
 	AgentGrace time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. It defaults to podnet.Default.
 	PodCIDR netip.Prefix
-	// ServiceCIDR is the range of cluster IPs. It defaults to the result of servicenet.Choose.
+	// ServiceCIDR is the range of cluster IPs. It defaults to the result of servicenet.ChooseCIDR.
 	ServiceCIDR netip.Prefix
 	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
 	AllowProbeHosts []netip.Prefix

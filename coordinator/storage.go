@@ -138,7 +138,7 @@ func (r *run) startCache() error {
 func (r *run) checkStoredState() error {
 	v := r.cache.View()
 	onLoopback := r.apiListener.Addr().(*net.TCPAddr).IP.IsLoopback()
-	r.serviceCIDR = cmp.Or(r.cfg.ServiceCIDR, servicenet.Choose(r.authority.ClusterID(), onLoopback, v))
+	r.serviceCIDR = cmp.Or(r.cfg.ServiceCIDR, servicenet.ChooseCIDR(r.authority.ClusterID(), onLoopback, v))
 	if err := servicenet.CheckStored(r.serviceCIDR, v); err != nil {
 		return err
 	}

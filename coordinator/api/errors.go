@@ -85,7 +85,7 @@ var errorTable = []struct {
 	{leader.ErrSecondInstanceRisk, codes.FailedPrecondition, "SECOND_INSTANCE_RISK"},
 	{leader.ErrNotBound, codes.FailedPrecondition, "NOT_BOUND"},
 	{leader.ErrNoOtherNode, codes.FailedPrecondition, reason.NoOtherNode},
-	{ErrBudget, codes.FailedPrecondition, reason.DisruptionBudget},
+	{ErrDisruptionBudget, codes.FailedPrecondition, reason.DisruptionBudget},
 	{leader.ErrRunsOnce, codes.FailedPrecondition, reason.RunsOnce},
 	{leader.ErrFinished, codes.FailedPrecondition, reason.Finished},
 	{ErrNotRunning, codes.FailedPrecondition, reason.NotRunning},

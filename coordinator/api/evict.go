@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ErrBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.
-var ErrBudget = errors.New("it would violate the disruption budget")
+// ErrDisruptionBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.
+var ErrDisruptionBudget = errors.New("it would violate the disruption budget")
 
 const (
 	// evictTries is the maximum number of times to try an eviction that conflicts with another eviction or with a status update.
@@ -133,7 +133,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	return false, nil
 }
 
-// checkBudgets returns ErrBudget if a budget forbids the eviction of p. Otherwise, it returns a transaction that records the
+// checkBudgets returns ErrDisruptionBudget if a budget forbids the eviction of p. Otherwise, it returns a transaction that records the
 // eviction in each budget. The transaction fails if the pod or a budget has changed since the check.
 func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
@@ -160,7 +160,7 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 		st := budgetStatus(v, b)
 		if !disruption.Allows(b, st, counted) {
 			return txn, fmt.Errorf("cannot evict pod %s: %w %q: %d of %d expected pods are healthy, %d must be",
-				p.Key(), ErrBudget, b.Name, st.CurrentHealthy, st.ExpectedPods, st.DesiredHealthy)
+				p.Key(), ErrDisruptionBudget, b.Name, st.CurrentHealthy, st.ExpectedPods, st.DesiredHealthy)
 		}
 		key := budgetStateKey(b.Key())
 		state, revision, _ := store.Get[*spec.BudgetState](v, key)

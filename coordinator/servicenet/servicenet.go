@@ -20,11 +20,11 @@ import (
 // Default is the default network of cluster IPs.
 const Default = "10.96.0.0/16"
 
-// Choose returns the default for --service-cidr, which is normally Default.
+// ChooseCIDR returns the default for --service-cidr, which is normally Default.
 //
 // A cluster that listens on loopback gets one of 1,023 networks of size /19 in 127.128.0.0/9, chosen by its ID. Two clusters on one
 // machine therefore rarely get the same network. These are loopback addresses, so they cannot conflict with real hosts.
-func Choose(clusterID string, loopback bool, v *store.View) netip.Prefix {
+func ChooseCIDR(clusterID string, loopback bool, v *store.View) netip.Prefix {
 	n := crc32.ChecksumIEEE([]byte(clusterID)) % 1023
 	own := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + n/8), byte(n % 8 * 32), 0}), 19)
 	if loopback && CheckStored(own, v) == nil {
