@@ -5,9 +5,10 @@
 // runner gets the runtime's list of pods every five seconds, and whenever the runtime signals a change.
 //
 // Each pod's state is saved on disk, so a restarted agent can manage its pods without a coordinator. The state of a stopped pod
-// is kept until the pod is no longer assigned.
+// is kept until the pod is no longer assigned. Without a coordinator, the runner also releases deferred restarts itself (limiter.go).
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
+// environment.go, security.go, volumes.go and image.go turn a container's spec into its configuration for the runtime.
 package runner
 
 import (

@@ -1,8 +1,8 @@
 // Package session maintains an agent's connection to a coordinator, and reconnects when it breaks.
 //
-// A session has two gRPC streams: one for lease renewals and one for everything else. It begins with a full sync, in which the
-// coordinator sends all assignments and the agent reports all its pods. After that, both send only changes. The next full sync
-// repairs any lost message.
+// A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins
+// with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. After that, both send only
+// changes. The next full sync repairs any lost message.
 //
 // session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
 // results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the

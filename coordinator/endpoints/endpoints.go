@@ -1,5 +1,8 @@
-// Package endpoints computes the endpoints of each Service. These are the unfinished pods that match its selector and have an IP
-// address. A Service without a selector uses the Endpoints object that a user has stored.
+// Package endpoints computes the endpoints of each Service. These are the pods that match its selector, have an IP address, and
+// have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored.
+//
+// Normally only ready pods get traffic. A Service without ready pods keeps using the pods on unreachable nodes, because the fault
+// may be in the coordinator's own network.
 //
 // Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts. No extra write is
 // therefore needed to stop the traffic to a pod that becomes unready, is deleted or loses its node.

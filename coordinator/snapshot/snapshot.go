@@ -1,5 +1,5 @@
 // Package snapshot reads and writes snapshot files, which contain the whole store at one revision. It treats values as opaque
-// bytes. Package restore creates a data directory from a snapshot.
+// bytes. [Scheduler] saves snapshots periodically and deletes old ones. Package restore creates a data directory from a snapshot.
 //
 // A file consists of the 16 bytes "muster snapshot\n", the format version (4 bytes, big endian), a gzip stream of frames, and the
 // SHA-256 of everything before it. A frame is a varint length followed by that many bytes. The frames are a JSON header, the
