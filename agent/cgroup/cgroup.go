@@ -243,6 +243,9 @@ func (m *Manager) Available(controller string) error {
 	return nil
 }
 
+// Usable reports whether the manager can create groups in at least one hierarchy.
+func (m *Manager) Usable() bool { return len(m.root.uniqueDirs()) > 0 }
+
 // PodName returns the name of a pod's group.
 func PodName(uid string, epoch int64) string { return uid + "-" + strconv.FormatInt(epoch, 10) }
 
@@ -252,7 +255,7 @@ func (m *Manager) Pod(name string) Group { return m.root.Child(name) }
 // MakePod creates a pod's group if necessary and sets its limits. It fails with ErrUnavailable if cgroups or a required
 // controller are unavailable. A newly created group is removed on failure.
 func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
-	if len(m.root.uniqueDirs()) == 0 {
+	if !m.Usable() {
 		return Group{}, fmt.Errorf("create cgroup %s: %w", name, m.Available(Freezer))
 	}
 	g, err := m.root.MakeChild(name, limits)

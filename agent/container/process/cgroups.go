@@ -37,7 +37,7 @@ func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
 
 // usesCgroups reports whether the runtime creates cgroups for containers.
 func (r *Runtime) usesCgroups() bool {
-	return r.cfg.Cgroups != nil && r.isolation == supervisor.IsolationFull
+	return r.cfg.Cgroups != nil && r.isolation == supervisor.IsolationFull && r.cfg.Cgroups.Usable()
 }
 
 func cgroupName(p *pod) string { return cgroup.PodName(p.ref.UID, p.ref.Epoch) }

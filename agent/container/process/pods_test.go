@@ -717,6 +717,27 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 	}
 }
 
+// Root has no cgroups below "ip netns exec", for example.
+func TestContainersRunWithoutLimitsIfNoCgroupsAreMounted(t *testing.T) {
+	t.Parallel()
+	none, err := cgroup.New(cgroup.Config{DataDir: t.TempDir(), Mountinfo: os.DevNull})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = none })
+	b.needs("full")
+	if info, err := b.Info(b.ctx); err != nil || info.Limits {
+		t.Errorf("the runtime claims to enforce limits: %+v, %v", info, err)
+	}
+	ref := b.addPod(func(c *container.PodConfig) { c.Limits = container.Limits{PIDs: 64} })
+	if got := b.runIn(ref, "main", "echo runs"); got != "runs\n" {
+		t.Errorf("output %q", got)
+	}
+	if err := b.RemovePod(b.ctx, ref); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestLimitsAreEnforced(t *testing.T) {
 	groups := cgroups(t)
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })

@@ -61,7 +61,7 @@ type Config struct {
 	Images ImageStore
 	// UserNamespaces requires all images to run in a user namespace (see PodConfig.UserNamespace). It applies only with full isolation.
 	UserNamespaces bool
-	// Cgroups creates the pods' cgroups. If it is nil, containers run in the agent's cgroup without limits.
+	// Cgroups creates the pods' cgroups. If it is nil or not usable, containers run in the agent's cgroup without limits.
 	Cgroups *cgroup.Manager
 	// Fence reads the lease deadlines of fenced pods. If it is nil, fenced pods are refused.
 	Fence Fence
