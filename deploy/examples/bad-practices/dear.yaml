@@ -1,4 +1,4 @@
-# The probe uses 0.1 s of CPU time every second, which is half of the container's limit.
+# The probe uses about 0.1 s of CPU time every 2 s, which is a quarter of the container's limit.
 # This rule needs a running pod: muster probe lint dear
 apiVersion: v1
 kind: Pod
