@@ -87,7 +87,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) &&
 		timeToFail(c.Liveness) <= timeToFail(c.Readiness) {
 		l.add(c, at+".livenessProbe", "same-question",
-			"liveness and readiness use the same check, and liveness fails no later: a container that is only unready gets restarted",
+			"liveness and readiness use the same check, and readiness does not fail first: an unready container is restarted",
 			"use a simpler liveness check, or raise its failureThreshold")
 	}
 	for _, kind := range spec.ProbeKinds {
@@ -151,7 +151,8 @@ func (l *linter) liveness(at string, c *spec.Container) {
 		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", timeToFail(p)),
 			"lower failureThreshold or periodSeconds")
 	case threshold >= manyFailures && c.Startup == nil:
-		l.add(c, at+".failureThreshold", "threshold-for-start", fmt.Sprintf("a restart takes %d failures, not only during startup", threshold),
+		l.add(c, at+".failureThreshold", "threshold-for-start",
+			fmt.Sprintf("a hung container is restarted only after %d failures, even long after its start", threshold),
 			"add a startupProbe and set failureThreshold to 3")
 	}
 	if p.InitialDelay > longDelay && c.Startup == nil {
@@ -208,7 +209,7 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 	}
 	for _, name := range names {
 		if handler := clients[name]; handler != "" {
-			l.add(c, at, "exec-of-a-client", name+" must be installed in the container and costs it a new process for each attempt", "use "+handler)
+			l.add(c, at, "exec-of-a-client", name+" must be installed in the container, and each attempt starts a new process", "use "+handler)
 			break
 		}
 	}
