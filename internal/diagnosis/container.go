@@ -325,17 +325,17 @@ func (t *builder) addRestart(sc *spec.Container) {
 	if st == nil || st.State.Running == nil {
 		switch {
 		case !e.RestartTime.IsZero():
-			t.out.Summary += " and is waiting to restart"
+			t.out.Summary += ", and is waiting to restart"
 			t.step(Step{Time: e.RestartTime, Kind: Backoff, Container: sc.Name, Duration: e.Backoff,
 				Text: "restarts after a back-off of " + durationText(e.Backoff)})
 		case st != nil && st.State.Waiting != nil:
-			t.out.Summary += " and is waiting to restart"
+			t.out.Summary += ", and is waiting to restart"
 			t.step(Step{Kind: Backoff, Container: sc.Name, Text: "waiting: " + cmp.Or(st.State.Waiting.Message, st.State.Waiting.Reason)})
 		}
 		return
 	}
 	started := st.State.Running.StartedAt
-	t.out.Summary += " and was restarted"
+	t.out.Summary += ", and was restarted"
 	text := fmt.Sprintf("%s, %s after the exit", startedText(st.Restarts), durationText(started.Sub(last.FinishedAt)))
 	if e.Backoff > 0 {
 		text += "; the next back-off is " + durationText(e.Backoff)
@@ -366,9 +366,9 @@ func classify(e *spec.TerminationRecord) (Kind, string) {
 	case e.Why != "":
 		return Stopped, "was stopped: " + e.Why
 	case e.Reason == "LeaseExpired":
-		return Stopped, "was stopped: the lease of its node expired"
+		return Stopped, "was stopped because the lease of its node expired"
 	case e.Reason == "SupervisorDied":
-		return Stopped, "was stopped: the supervisor of its pod died"
+		return Stopped, "was stopped because the supervisor of its pod died"
 	case e.Reason == "StartError":
 		return Crashed, "could not be started"
 	case e.Reason == "ContainerStatusUnknown":
