@@ -192,14 +192,14 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	switch pods := s.podsOn(name); {
 	case s.deps.Sessions.Connected(name) && !req.GetForce():
-		return nil, fmt.Errorf("node %s has a connected agent (--force disconnects it): %w", name, ErrNodeInUse)
+		return nil, fmt.Errorf("%w: %s has a connected agent (--force disconnects it)", ErrNodeInUse, name)
 	case pods > 0 && req.GetForce():
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)
 		}
-		return nil, fmt.Errorf("node %s: certificate revoked; delete it again after its %d pods have moved: %w", name, pods, ErrNodeInUse)
+		return nil, fmt.Errorf("certificate revoked, but the %w: %s still has pods (%d)", ErrNodeInUse, name, pods)
 	case pods > 0:
-		return nil, fmt.Errorf("node %s has %d pods: delete or move them first: %w", name, pods, ErrNodeInUse)
+		return nil, fmt.Errorf("%w: %s still has pods (%d)", ErrNodeInUse, name, pods)
 	}
 	// Keep the node's lease record, because the lease may still be valid. Until it expires, another machine must not use the node's name.
 	t := store.Txn{
