@@ -16,10 +16,13 @@ const downloadTimeout = time.Minute
 type httpsOnly struct{ next http.RoundTripper }
 
 func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
-	if req.URL.Scheme != "https" {
-		return nil, errors.New("only https:// is supported")
+	switch {
+	case req.URL.Scheme == "https":
+		return t.next.RoundTrip(req)
+	case req.Response != nil:
+		return nil, fmt.Errorf("the server redirects to %s://, but only https:// is supported", req.URL.Scheme)
 	}
-	return t.next.RoundTrip(req)
+	return nil, errors.New("only https:// is supported")
 }
 
 // download reads a manifest from a URL. It names the manifest after the URL, but omits the user and query parts, which may

@@ -18,7 +18,7 @@ func TestDownloadNeedsHTTPSAndHidesCredentials(t *testing.T) {
 	mux.Handle("/plain", http.RedirectHandler("http://127.0.0.1:1/app.yaml", http.StatusFound))
 	server := httptest.NewTLSServer(mux)
 	defer server.Close()
-	for path, want := range map[string]string{"/latest": "kind: Pod", "/missing": "404", "/plain": "only https://"} {
+	for path, want := range map[string]string{"/latest": "kind: Pod", "/missing": "404", "/plain": "redirects to http://"} {
 		s, err := download(t.Context(), server.Client().Transport, server.URL+path+"?token=secret")
 		if got := fmt.Sprint(s.name, string(s.text), err); !strings.Contains(got, want) || strings.Contains(got, "secret") {
 			t.Errorf("%s: got %q, want %q", path, got, want)
