@@ -69,7 +69,7 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 		c.deferralReported = true
 		_, text := deferralReason(w)
 		m.event(spec.EventWarning, ReasonRestartHeld,
-			fmt.Sprintf("Container %s failed liveness probe, its restart is deferred: %s", sc.Name, text), sc.Name)
+			fmt.Sprintf("Container %s failed liveness probe, but its restart is deferred: %s", sc.Name, text), sc.Name)
 	}
 	return true
 }

@@ -64,7 +64,8 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 		t.Error("not ready though its readiness succeeds")
 	}
 	w.after(time.Second)
-	wantEvent(t, w, "Warning RestartHeld web Container web failed liveness probe, its restart is deferred: the coordinator has not allowed it")
+	wantEvent(t, w,
+		"Warning RestartHeld web Container web failed liveness probe, but its restart is deferred: the coordinator has not allowed it")
 	if heldCondition(w) != "True NotAllowed" {
 		t.Errorf("after a second the condition is %q", heldCondition(w))
 	}

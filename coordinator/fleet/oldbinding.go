@@ -101,7 +101,7 @@ func (s *Index) WaitReason(p *spec.Pod) string {
 		nodes = append(nodes, o.Node)
 	}
 	slices.Sort(nodes)
-	return fmt.Sprintf("an earlier instance may still run on %s: the pod starts when the agent there has stopped it, or with "+
-		"\"muster move %s --accept-risk -n %s\", once you know that it no longer runs",
+	return fmt.Sprintf("an earlier instance may still run on %s: wait until the agent there has stopped it, or run "+
+		"\"muster move %s --accept-risk -n %s\" once you know that it is dead",
 		strings.Join(slices.Compact(nodes), ", "), p.Name, p.Namespace)
 }

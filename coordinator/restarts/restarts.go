@@ -278,7 +278,7 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 // deferralMessage explains why restarts are deferred. The message leaves out the current pod counts, because each change of a
 // count would cause a status update.
 func deferralMessage(g *spec.RestartLimit) string {
-	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are deferred for at most %v", g.Share,
+	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, so restarts are deferred for at most %v", g.Share,
 		g.Window, g.ReleaseAfter)
 }
 
