@@ -2,7 +2,7 @@
 # port differs from its target port. Try it with "muster port-forward svc/frontend 8080:80".
 #
 # The redis here is a stand-in that knows one command, so that the example needs no download. For the real one, use an image of redis and
-#   command: [redis-server, --port, "6380", --protected-mode, "no", --save, ""]
+#   command: [redis-server, --bind, $(POD_IP), --port, "6380", --protected-mode, "no", --save, ""]
 apiVersion: v1
 kind: Service
 metadata:
