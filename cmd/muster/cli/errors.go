@@ -146,7 +146,8 @@ func Explain(err error) string {
 	}
 	switch s.Code() {
 	case codes.Unavailable:
-		if strings.Contains(s.Message(), "handshake failed") || strings.Contains(s.Message(), "tls:") {
+		timedOut := strings.Contains(s.Message(), context.DeadlineExceeded.Error())
+		if !timedOut && (strings.Contains(s.Message(), "handshake failed") || strings.Contains(s.Message(), "tls:")) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}
