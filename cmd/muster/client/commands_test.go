@@ -217,7 +217,8 @@ func TestStatusAsTextAndJSON(t *testing.T) {
 	s := newShell(t, aCluster())
 	out := s.ok("status")
 	for _, want := range []string{
-		"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready", `FROZEN: 2 of 2 nodes are silent (run "muster resume" to continue)`,
+		"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready",
+		`FROZEN: 2 of 2 nodes are silent (if the nodes are really down, run "muster resume")`,
 		"writable, revision 42", "warning:  the disk is nearly full",
 	} {
 		if !strings.Contains(out, want) {

@@ -42,7 +42,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	}
 	failover := "on"
 	if s.GetFrozen() {
-		failover = fmt.Sprintf(`FROZEN: %s (run "muster resume" to continue)`, s.GetFrozenReason())
+		failover = fmt.Sprintf(`FROZEN: %s (if the nodes are really down, run "muster resume")`, s.GetFrozenReason())
 	}
 	pods := s.GetPodStates()
 	if len(pods) == 0 {
