@@ -211,7 +211,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if errors.Is(err, store.ErrConflict) {
-		return nil, fmt.Errorf("node %s: a session has opened: %w", name, ErrNodeInUse)
+		return nil, fmt.Errorf("%w: the agent of %s has just connected", ErrNodeInUse, name)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("delete node %s: %w", name, err)
@@ -284,5 +284,5 @@ func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) 
 	if err != nil && !errors.Is(err, store.ErrConflict) {
 		return fmt.Errorf("restore node %s: %w", n.Name, err)
 	}
-	return fmt.Errorf("a pod was just bound to node %s: %w", n.Name, ErrNodeInUse)
+	return fmt.Errorf("%w: a pod was just bound to %s", ErrNodeInUse, n.Name)
 }

@@ -123,7 +123,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
 	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
-		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or to %d witnesses", why, silent), true
+		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
 	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
 		return spec.VerdictLost, why + ", its lease has expired", true
 	case cutOff:

@@ -88,7 +88,7 @@ func TestAMemberWhoseLogEndsBeforeItsDatabaseIsReadySoon(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Contains(log.Bytes(), []byte("the disk has lost confirmed writes")) {
+	if !bytes.Contains(log.Bytes(), []byte("the disk has lost the end")) {
 		t.Errorf("the log says %q", log.String())
 	}
 	records, _, err := s.List(t.Context())

@@ -159,7 +159,7 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 		}
 		if !warned {
 			warned = true
-			log.Warn("the store's write-ahead log is behind its database: the disk has lost confirmed writes", "entries", applied-end)
+			log.Warn("the disk has lost the end of the store's write-ahead log: starting from the database", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
 		for range min(applied-end, fillBatch) {
