@@ -36,6 +36,8 @@ const (
 	defaultPage = 500
 	// maxPage is the largest number of objects per page of a list response.
 	maxPage = 5000
+	// maxPageBytes ends a page of large objects early, so that the response fits into gRPC's default message limit of 4 MiB.
+	maxPageBytes = 2 << 20
 	// maxSelector limits the length of a label selector, in bytes.
 	maxSelector = 4 << 10
 )

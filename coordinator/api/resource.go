@@ -131,9 +131,16 @@ func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response
 	v, key := r.deps.Cache.View(), func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
 	names, next, err := page(r.names(v, match), key, req.PageSize, req.PageToken)
 	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
-	for _, name := range names {
+	size := 0
+	for i, name := range names {
+		if size >= maxPageBytes {
+			_, resp.NextPageToken = truncatePage(names, key, i)
+			break
+		}
 		object, revision, _ := store.Get[spec.Object](v, r.key(name))
-		resp.Objects = append(resp.Objects, r.toProto(v, object, revision))
+		m := r.toProto(v, object, revision)
+		size += proto.Size(m)
+		resp.Objects = append(resp.Objects, m)
 	}
 	return resp, err
 }
