@@ -449,7 +449,7 @@ type ListPodDisruptionBudgetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the objects. An unset filter selects all.
 	Filter *PodDisruptionBudgetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The number of objects per page: by default 500, at most 5000.
+	// The number of objects per page: by default 500, at most 5000. A page also ends after about 2 MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
