@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"os"
 
 	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
@@ -47,6 +48,9 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		if c.Reason != "" {
 			a.log.Info("a cgroup controller is not available", "controller", c.Name, "why", c.Reason)
 		}
+	}
+	if os.Geteuid() == 0 && !groups.Usable() {
+		a.log.Warn("no cgroups are available: pods run without CPU, memory and process limits")
 	}
 	cfg := process.Config{
 		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, Version: version.Version,
