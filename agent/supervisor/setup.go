@@ -81,8 +81,8 @@ func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// The container must die with the supervisor. A command that runs as PID 1 could disable the parent death signal, as "tini
-		// -p" does. Allow it to be PID 1 only with IsolationFull, where the holder's death kills the container anyway.
+		// The container must die with the supervisor. A command that runs as PID 1 could disable the parent death signal, as
+		// "tini -p" does. Allow it to be PID 1 only with IsolationFull, where the holder's death kills the container anyway.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init process must outlive the supervisor, so that the container's processes can still be found and killed

@@ -38,7 +38,7 @@ type backend struct {
 	// unreachable is true if the pod is unready only because its node does not respond.
 	unreachable bool
 	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
-	// Unreachable or its failover is frozen. The pod may then be healthy, because the fault may be in the coordinator's own network.
+	// Unreachable or its failover is frozen.
 	lastResort bool
 }
 

@@ -45,7 +45,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 
 // nodeCounts contains the figures on which decideFreeze bases its decision.
 type nodeCounts struct {
-	// recentlyLost contains the nodes that were lost within lossWindow, even if their pods have already moved.
+	// recentlyLost contains the nodes that were lost within lossWindow or caused the current freeze. Their pods may have moved already.
 	recentlyLost map[string]bool
 	// readyBefore is the number of Ready nodes before these losses.
 	readyBefore int

@@ -57,7 +57,7 @@ type node struct {
 	confirmed        bool          // true once the node's loss is confirmed; see Tracker.confirmed
 }
 
-// wasReady reports whether this leader has ever considered the node Ready.
+// wasReady reports whether the node has been Ready under this leader, or is assumed to have been Ready shortly before.
 func (n *node) wasReady() bool { return n.lastReady >= 0 }
 
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all

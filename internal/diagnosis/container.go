@@ -364,7 +364,7 @@ func classify(e *spec.TerminationRecord) (Kind, string) {
 	case e.Reason == "OOMKilled":
 		return OOMKilled, "ran out of memory"
 	case e.Why != "":
-		return Stopped, "was stopped: " + e.Why
+		return Stopped, "was stopped (" + e.Why + ")"
 	case e.Reason == "LeaseExpired":
 		return Stopped, "was stopped because the lease of its node expired"
 	case e.Reason == "SupervisorDied":

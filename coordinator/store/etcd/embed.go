@@ -33,8 +33,8 @@ const startTimeout = 60 * time.Second
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
-	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in about 0.1
-	// s, so it is ready before the first check.
+	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in about
+	// 0.1 s, so it is ready before the first check.
 	fillPause = 500 * time.Millisecond
 	// fillBatch is the maximum number of Raft entries to append at a time.
 	fillBatch = 1000
