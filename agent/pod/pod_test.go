@@ -330,8 +330,8 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	}
 }
 
-// Rules 5.5, 5.5.1 and 5.5.2 of docs/probes.md: an unready container gets an extra readiness probe after each change, and
-// otherwise once a minute.
+// Rules 5.5, 5.5.1 and 5.5.2 of docs/probes.md: an unready container gets an extra readiness probe whenever the pod's state changes.
+// Without such changes, it gets an extra probe once a minute.
 func TestChangesTriggerReadinessProbe(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Readiness)))
 	w.step()

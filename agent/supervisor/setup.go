@@ -118,7 +118,8 @@ func (c *initConfig) planCommand(main *syscallList, report int) error {
 	}
 	for _, file := range searchPath(name, dir, c.Env) {
 		main.add("", unix.SYS_FACCESSAT, unix.AT_FDCWD, file, unix.X_OK).condition = true
-		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // skip directories
+		// A directory passes the check above, but execve fails with EACCES. Continue the search in that case.
+		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES
 	}
 	main.add(op+notInPath, failTrap)
 	return nil

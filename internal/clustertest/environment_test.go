@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// environmentPods is a manifest template with the placeholders IMAGE and USER. The test applies it twice: with an image, and with
-// host programs.
+// environmentPods is a manifest template with the placeholders IMAGE and USER. The test applies it twice: with an image, and without
+// one. Without an image, containers run programs of the node.
 const environmentPods = `apiVersion: v1
 kind: Service
 metadata: {name: my-db}

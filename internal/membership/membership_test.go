@@ -663,7 +663,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	}
 	start := time.Now()
 	for {
-		// Wait until member "c" can ping n1. Polling the Member method is not enough, because it can return n1 earlier.
+		// Wait until member "c" can ping n1. The Member method may already return n1 while ping still fails.
 		if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
 			break
 		}

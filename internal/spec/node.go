@@ -210,7 +210,7 @@ type NodeLease struct {
 // Failover records the move of a pod to another node.
 type Failover struct {
 	ID string
-	// Cause is the node verdict or the action that triggered the move: Lost, AgentDown, drain, move or taint.
+	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), drain, move or taint.
 	Cause    string
 	Class    FailoverClass
 	Pod      ObjectName
