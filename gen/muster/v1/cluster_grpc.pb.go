@@ -49,7 +49,7 @@ type ClusterServiceClient interface {
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// Revokes a token. Fails with NotFound (NOT_FOUND).
+	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
@@ -185,7 +185,7 @@ type ClusterServiceServer interface {
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// Revokes a token. Fails with NotFound (NOT_FOUND).
+	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)

@@ -46,7 +46,7 @@ type DeploymentServiceClient interface {
 	UpdateDeployment(ctx context.Context, in *UpdateDeploymentRequest, opts ...grpc.CallOption) (*UpdateDeploymentResponse, error)
 	// Marks a Deployment for deletion. The Deployment is removed after its pods have been removed.
 	DeleteDeployment(ctx context.Context, in *DeleteDeploymentRequest, opts ...grpc.CallOption) (*DeleteDeploymentResponse, error)
-	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND).
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
 	ListDeploymentRevisions(ctx context.Context, in *ListDeploymentRevisionsRequest, opts ...grpc.CallOption) (*ListDeploymentRevisionsResponse, error)
 }
 
@@ -155,7 +155,7 @@ type DeploymentServiceServer interface {
 	UpdateDeployment(context.Context, *UpdateDeploymentRequest) (*UpdateDeploymentResponse, error)
 	// Marks a Deployment for deletion. The Deployment is removed after its pods have been removed.
 	DeleteDeployment(context.Context, *DeleteDeploymentRequest) (*DeleteDeploymentResponse, error)
-	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND).
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
 	ListDeploymentRevisions(context.Context, *ListDeploymentRevisionsRequest) (*ListDeploymentRevisionsResponse, error)
 	mustEmbedUnimplementedDeploymentServiceServer()
 }

@@ -28,7 +28,8 @@ const (
 //
 // PlacementService explains placement decisions.
 type PlacementServiceClient interface {
-	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND).
+	// Reports for each node whether a pod currently fits, and if not, why.
+	// Fails with NotFound (NOT_FOUND) if the pod does not exist.
 	ExplainPod(ctx context.Context, in *ExplainPodRequest, opts ...grpc.CallOption) (*ExplainPodResponse, error)
 }
 
@@ -56,7 +57,8 @@ func (c *placementServiceClient) ExplainPod(ctx context.Context, in *ExplainPodR
 //
 // PlacementService explains placement decisions.
 type PlacementServiceServer interface {
-	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND).
+	// Reports for each node whether a pod currently fits, and if not, why.
+	// Fails with NotFound (NOT_FOUND) if the pod does not exist.
 	ExplainPod(context.Context, *ExplainPodRequest) (*ExplainPodResponse, error)
 	mustEmbedUnimplementedPlacementServiceServer()
 }

@@ -80,7 +80,7 @@ type PodServiceClient interface {
 	// the editor role.
 	PortForwardPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse], error)
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
-	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).
+	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
 	GetPodStory(ctx context.Context, in *GetPodStoryRequest, opts ...grpc.CallOption) (*GetPodStoryResponse, error)
 }
 
@@ -283,7 +283,7 @@ type PodServiceServer interface {
 	// the editor role.
 	PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
-	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).
+	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
 	GetPodStory(context.Context, *GetPodStoryRequest) (*GetPodStoryResponse, error)
 	mustEmbedUnimplementedPodServiceServer()
 }
