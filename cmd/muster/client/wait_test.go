@@ -104,18 +104,12 @@ func TestWaitComparesNumbersAsText(t *testing.T) {
 func TestWaitFailsIfObjectIsDeleted(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
-	stdout, stderr, stop := s.background("wait", "--for=condition=Ready", "pod/web2", "pod/web", "--timeout=20s")
+	stdout, stderr, stop := s.background("wait", "--for=condition=Ready", "pod/web", "pod/web2", "--timeout=20s")
 	defer stop()
-	for stderr.String() == "" {
-		f.setPod(webPod("web2", "n2", false))
-		eventually(t, stdout, "")
-		f.mu.Lock()
-		delete(f.pods, "default/web2")
-		f.changedLocked()
-		f.mu.Unlock()
-		if strings.Contains(stderr.String(), "not found") {
-			return // the pod was deleted before the watch started
-		}
-	}
+	eventually(t, stdout, `^pod/web condition met`) // the watch has started, and its initial list includes web2
+	f.mu.Lock()
+	delete(f.pods, "default/web2")
+	f.changedLocked()
+	f.mu.Unlock()
 	eventually(t, stderr, `^pod/web2 was deleted`)
 }
