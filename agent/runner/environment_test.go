@@ -110,10 +110,11 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		set  func(*fixture)
 		want string
 	}{
-		"no command":        {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
-		"reserved variable": {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil, "env MUSTER_POD_UID: reserved"},
-		"unknown field":     {env(spec.EnvVar{Name: "X", FieldPath: "spec.secret"}), nil, `env X: fieldPath "spec.secret"`},
-		"zero byte":         {env(spec.EnvVar{Name: "X", Value: "a\x00b"}), nil, "env X: has a zero byte"},
+		"no command": {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
+		"reserved variable": {env(spec.EnvVar{Name: "MUSTER_POD_UID", Value: "x"}), nil,
+			"env MUSTER_POD_UID: reserved, because muster sets this variable"},
+		"unknown field": {env(spec.EnvVar{Name: "X", FieldPath: "spec.secret"}), nil, `env X: fieldPath "spec.secret"`},
+		"zero byte":     {env(spec.EnvVar{Name: "X", Value: "a\x00b"}), nil, "env X: has a zero byte"},
 		"undeclared volume": {
 			func(p *spec.Pod) { p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/x"}} }, nil, `volume "v" is not declared`,
 		},
