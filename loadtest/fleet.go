@@ -316,17 +316,17 @@ func (f *fleet) run(ctx context.Context) error {
 
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
-	release := func() {}
+	release, measure := func() {}, f.measure
 	// In a FleetTest, pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and that test
 	// expects no writes in the steady state.
 	if f.job.Churn {
-		release = pauseGC()
+		release, measure = pauseGC(), f.measureSteady
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
 	}
 	for range f.job.Runs {
-		r, err := f.measure(ctx)
+		r, err := measure(ctx)
 		if err != nil {
 			return err
 		}

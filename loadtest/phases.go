@@ -1,6 +1,7 @@
 package loadtest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -69,7 +70,7 @@ func (f *fleet) pickChanging() {
 }
 
 // toggleVerdicts switches the probes in f.changing between success and failure, one after another. It returns when ctx is
-// canceled, and changes nothing once stopChanges has been called.
+// canceled, and changes nothing while f.changesStopped is set.
 //
 // The test measures how long each change takes to reach an API watch. A probe is therefore skipped until its previous change has arrived.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
@@ -103,6 +104,28 @@ func (f *fleet) stopChanges(ctx context.Context) error {
 		return ctx.Err()
 	}
 	return nil
+}
+
+// maxChangeWindow limits how long measureSteady changes verdicts. It gives 100 samples of the watch latency.
+const maxChangeWindow = 10 * time.Second
+
+// measureSteady measures the watch latency, and then the coordinator while no verdict changes. The two are separate, because the
+// coordinator stores each change, and a steady cluster must write nothing.
+func (f *fleet) measureSteady(ctx context.Context) (*ingestRun, error) {
+	f.changesStopped.Store(false)
+	f.watcher.reset()
+	if _, err := f.sampleFor(ctx, min(f.job.Duration, maxChangeWindow), true); err != nil {
+		return nil, err
+	}
+	latency := f.watcher.times()
+	if err := cmp.Or(f.stopChanges(ctx), f.settle(ctx)); err != nil {
+		return nil, err
+	}
+	r, err := f.measure(ctx)
+	if err == nil {
+		r.Watcher = latency
+	}
+	return r, err
 }
 
 // measureBackground measures how many probe results per second the coordinator receives without the simulated load. It does
@@ -163,6 +186,7 @@ func (f *fleet) settle(ctx context.Context) error {
 // loss of nodes.
 func (f *fleet) churn(ctx context.Context) error {
 	f.progress("churn")
+	f.changesStopped.Store(false)
 	out := &churnStats{}
 	during, cancel := context.WithCancel(ctx)
 	defer cancel()

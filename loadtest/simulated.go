@@ -95,10 +95,19 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 	for i, id := range ids {
 		changed, ok := a.changed[id]
 		if out[i] = changed; !ok {
-			out[i] = spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: a.pods.since, RunLength: 1}
+			out[i] = passing(id, a.pods.since)
 		}
 	}
 	return out
+}
+
+// passing returns the state of a probe that has passed since the given time. It has a cause, as the states of a real agent do.
+func passing(id spec.ProbeID, since time.Time) spec.ProbeState {
+	cause := &spec.Attempt{
+		Start: since, Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
+		Output: "ok",
+	}
+	return spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: since, RunLength: 1, Reason: spec.ReasonThreshold, Cause: cause}
 }
 
 // setState changes a probe's state and reports it to the coordinator.
@@ -283,7 +292,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 					if probe != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)
-						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since})
+						p.setState(passing(id, p.since))
 					}
 				}
 			}

@@ -120,11 +120,7 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 		t.last, t.consecutive = r, 0
 	}
 	t.consecutive++
-	threshold := t.successThreshold
-	if r == spec.ResultFailure {
-		threshold = t.failureThreshold
-	}
-	if t.consecutive < threshold {
+	if !t.AtThreshold() {
 		return false
 	}
 	changed = t.verdict != r
@@ -133,6 +129,14 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 		t.paused, t.consecutive = true, 0
 	}
 	return changed
+}
+
+// AtThreshold reports whether the current run of equal results has reached its threshold.
+func (t *Tracker) AtThreshold() bool {
+	if t.last == spec.ResultFailure {
+		return t.consecutive >= t.failureThreshold
+	}
+	return t.consecutive >= t.successThreshold
 }
 
 // Verdict returns the current verdict, or ResultUnknown if there is none yet.

@@ -77,6 +77,17 @@ type Target struct {
 	Deferred bool
 }
 
+// verdictReason returns the event that explains a verdict that is set by the container's state instead of an attempt.
+func (r *Target) verdictReason() spec.VerdictReason {
+	switch {
+	case !r.Running:
+		return spec.ReasonContainerExited
+	case r.Adopted:
+		return spec.ReasonAgentRestarted
+	}
+	return spec.ReasonContainerStarted
+}
+
 // Report is the result of an attempt. The prober reports only results that may affect the pod, for example by causing an event or
 // a restart.
 type Report struct {
@@ -103,7 +114,7 @@ type Config struct {
 	// Last is an optional callback that supplies ProbeState.Last. It returns the probe's latest attempt that was passed to
 	// Result, or nil if there is none.
 	Last func(spec.ProbeID) *spec.Attempt
-	// StateChanged is called when a probe's verdict, error state or instance changes.
+	// StateChanged is called when a probe's verdict, its cause, error state or instance changes.
 	StateChanged func(spec.ProbeState)
 	// Late, if not nil, returns how long the agent process was stalled since the given time. Tests use it to replace the real
 	// measurement.
@@ -143,13 +154,18 @@ type entry struct {
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
 	errored           string
+	// reason and cause explain the verdict; see spec.VerdictChange.
+	reason spec.VerdictReason
+	cause  *spec.Attempt
 	// last is the outcome of the latest attempt. It is zero if there has been no attempt yet.
 	last spec.Outcome
 	// thresholdMet is true once the instance has reached a success or failure threshold. An agent restart resets it.
 	thresholdMet bool
-	reportFirst  bool
-	queued       bool
-	running      bool
+	// causeFinal is true once cause is the attempt that reached the threshold.
+	causeFinal  bool
+	reportFirst bool
+	queued      bool
+	running     bool
 	// again means that another attempt must start as soon as the current one ends. It is set if the probe is triggered during an
 	// attempt, or if the container's instance changes during an attempt.
 	again   bool
@@ -229,6 +245,7 @@ func (p *Prober) Set(r Target) {
 		w.thresholdMet, w.errored, w.inconclusiveSince, w.again = false, "", 0, w.running
 	}
 	if changed || fresh {
+		w.reason, w.cause, w.causeFinal = r.verdictReason(), nil, false
 		p.cfg.StateChanged(w.state(p.last(w)))
 	}
 	// Run the first attempt as soon as the probe is enabled, instead of up to a period later.
@@ -305,7 +322,7 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 	cfg := w.request.Probe
 	return spec.ProbeState{
 		ID: w.id, Pod: w.pod, Handler: cfg.HandlerName(), Period: cfg.Period, Verdict: w.tracker.Verdict(),
-		Since: w.tracker.Since(), RunLength: w.tracker.RunLength(), Last: last, ErroredReason: w.errored,
+		Since: w.tracker.Since(), RunLength: w.tracker.RunLength(), Last: last, ErroredReason: w.errored, Reason: w.reason, Cause: w.cause,
 	}
 }
 
@@ -544,7 +561,7 @@ func (p *Prober) record(w *entry, res *probe.Result, start time.Time, took, lag 
 	p.cfg.Result(w.id, a)
 	p.cfg.Metrics.Lag(lag)
 	changed := w.tracker.Observe(result, now)
-	met := w.thresholdMet
+	newCause, met := w.updateCause(&a, changed), w.thresholdMet
 	w.thresholdMet = w.thresholdMet || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
 	switch {
 	case res.Outcome == spec.OutcomeErrored && w.errored == "":
@@ -552,7 +569,7 @@ func (p *Prober) record(w *entry, res *probe.Result, start time.Time, took, lag 
 	case res.Outcome != spec.OutcomeErrored && w.errored != "":
 		w.errored, changed = "", true
 	}
-	if changed {
+	if changed || newCause {
 		last := a
 		p.cfg.StateChanged(w.state(&last))
 	}
@@ -566,6 +583,27 @@ func (p *Prober) record(w *entry, res *probe.Result, start time.Time, took, lag 
 		}
 		p.cfg.Report(Report{ID: w.id, Instance: w.request.Instance, Outcome: res.Outcome, Output: a.Output, Verdict: verdict})
 	}
+}
+
+// updateCause makes the attempt the cause of the verdict if it qualifies, and reports whether it does. The tracker must have
+// observed the attempt.
+//
+// Some verdicts need no attempt: a readiness probe begins as failing, and may never change. Such a verdict gets the first attempt
+// that confirms it or is errored. That attempt often only shows a server that is still starting, so the attempt that reaches the
+// threshold replaces it. The coordinator stores each cause, so no other attempt qualifies.
+func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
+	confirms := a.Result != spec.ResultUnknown && a.Result == w.tracker.Verdict()
+	switch {
+	case verdictChanged:
+		w.reason, w.causeFinal = spec.ReasonThreshold, true
+	case confirms && !w.causeFinal && w.tracker.AtThreshold():
+		w.causeFinal = true
+	case w.cause == nil && (confirms || a.Outcome == spec.OutcomeErrored):
+	default:
+		return false
+	}
+	w.cause = a.AsCause()
+	return true
 }
 
 // sanitizeOutput replaces invalid UTF-8 with U+FFFD and truncates the output to maxOutput bytes, at a character boundary.

@@ -17,10 +17,10 @@ import (
 // report sends the status of all local pods and probes, and then every change.
 func (o *connection) report(ctx context.Context) error {
 	statuses, complete := o.deps.Pods.All(ctx)
+	o.deps.Results.resync(o.deps.Probes.States)
 	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
 		return err
 	}
-	o.deps.Results.resync(o.deps.Probes.States)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.reportUsage(ctx) })
 	g.Go(func() error { return o.reportRestarts(ctx) })
@@ -38,10 +38,8 @@ func (o *connection) report(ctx context.Context) error {
 	g.Go(func() error {
 		for wake.Wait(ctx, o.deps.Results.changed) {
 			// Send verdicts now instead of waiting for the next lease renewal.
-			if batch := o.batch(true); batch != nil {
-				if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Results{Results: batch}}); err != nil {
-					return err
-				}
+			if err := o.sendResults(ctx); err != nil {
+				return err
 			}
 		}
 		return ctx.Err()
@@ -49,7 +47,28 @@ func (o *connection) report(ctx context.Context) error {
 	return g.Wait()
 }
 
+// sendResults sends all queued probe attempts and verdicts.
+func (o *connection) sendResults(ctx context.Context) error {
+	o.sendingResults.Lock()
+	defer o.sendingResults.Unlock()
+	for {
+		batch := o.batch(true)
+		if batch == nil {
+			return nil
+		}
+		err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Results{Results: batch}})
+		if err != nil || len(batch.GetChanges()) < maxChanges {
+			return err
+		}
+	}
+}
+
+// sendStatuses sends the queued verdicts and then the statuses. In this order, the coordinator can store a verdict in the same
+// transaction as the status that follows from it.
 func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
+	if err := o.sendResults(ctx); err != nil {
+		return err
+	}
 	for first := true; first || len(statuses) > 0; first = false {
 		batch := &agentv1.StatusBatch{}
 		for size := 0; len(statuses) > 0 && len(batch.GetStatuses()) < batchStatuses && size < batchBytes; statuses = statuses[1:] {

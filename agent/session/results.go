@@ -1,6 +1,7 @@
 package session
 
 import (
+	"slices"
 	"sync"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -12,8 +13,8 @@ import (
 const (
 	// maxQueuedAttempts limits the number of unsent probe attempts. If the queue is full, the oldest attempts are dropped and counted.
 	maxQueuedAttempts = 16384
-	// maxChanges limits the number of probe verdicts in one message. Each has up to 2 KiB of text, so the message stays below the
-	// coordinator's limit of 4 MiB.
+	// maxChanges is the number of probe verdicts at which a message is full. Each has less than 3 KiB of text, so the message stays
+	// below the coordinator's limit of 4 MiB.
 	maxChanges = 1000
 )
 
@@ -31,12 +32,13 @@ type Results struct {
 	attempts []observed // ring buffer, oldest at head
 	head     int
 	dropped  uint64
-	verdicts map[spec.ProbeID]spec.ProbeState
+	// verdicts has the unsent states of each probe, oldest first.
+	verdicts map[spec.ProbeID][]spec.ProbeState
 }
 
 // NewResults returns an empty queue.
 func NewResults() *Results {
-	return &Results{changed: make(chan struct{}, 1), verdicts: map[spec.ProbeID]spec.ProbeState{}}
+	return &Results{changed: make(chan struct{}, 1), verdicts: map[spec.ProbeID][]spec.ProbeState{}}
 }
 
 // AddAttempt queues an attempt without blocking. If the queue is full, the oldest attempt is removed and counted as dropped.
@@ -53,28 +55,41 @@ func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.dropped++
 }
 
-// SetState queues the new state of a probe without blocking. It replaces any unsent state of the same probe.
+// SetState queues the new state of a probe without blocking. The queue keeps each probe's last spec.MaxVerdictChanges verdicts, so
+// the changes during an outage of the coordinator are not lost.
 func (r *Results) SetState(s spec.ProbeState) {
 	r.mu.Lock()
-	r.verdicts[s.ID] = s
+	r.verdicts[s.ID] = appendState(r.verdicts[s.ID], s)
 	r.mu.Unlock()
 	wake.Notify(r.changed)
 }
 
-// resync queues the current state of every probe for a new session.
+// appendState adds s to the unsent states of its probe. It replaces a state of the same verdict, and drops the oldest if necessary.
+func appendState(states []spec.ProbeState, s spec.ProbeState) []spec.ProbeState {
+	states = slices.DeleteFunc(states, func(old spec.ProbeState) bool { return old.Verdict == s.Verdict && old.Since.Equal(s.Since) })
+	return append(states[max(0, len(states)+1-spec.MaxVerdictChanges):], s)
+}
+
+// resync queues the current state of every probe for a new session. It drops the unsent states of removed probes.
 func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
-	clear(r.verdicts)
+	unsent := r.verdicts
+	r.verdicts = map[spec.ProbeID][]spec.ProbeState{}
 	r.mu.Unlock()
-	all := states()
+	all := states() // the prober calls SetState under its own lock, so r.mu must not be held here
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	for _, s := range all {
-		if _, since := r.verdicts[s.ID]; !since { // do not overwrite a newer state that was queued concurrently
-			r.verdicts[s.ID] = s
+		newer := r.verdicts[s.ID]
+		if len(newer) == 0 {
+			newer = []spec.ProbeState{s}
 		}
+		queue := unsent[s.ID]
+		for _, s := range newer {
+			queue = appendState(queue, s)
+		}
+		r.verdicts[s.ID] = queue
 	}
-	r.mu.Unlock()
-	wake.Notify(r.changed)
 }
 
 // queued returns the number of unsent attempts.
@@ -104,13 +119,14 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	}
 	r.attempts, r.head = r.attempts[:0], 0
 	if verdicts {
-		for id, s := range r.verdicts {
-			if len(out.Changes) == maxChanges {
-				wake.Notify(r.changed) // the rest goes into the next batch
+		for id, states := range r.verdicts {
+			if len(out.Changes) >= maxChanges {
 				break
 			}
 			if h, ok := o.handles[id]; ok {
-				out.Changes = append(out.Changes, wire.HandleState{Handle: h, State: s})
+				for _, s := range states {
+					out.Changes = append(out.Changes, wire.HandleState{Handle: h, State: s})
+				}
 			}
 			delete(r.verdicts, id)
 		}

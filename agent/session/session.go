@@ -321,6 +321,8 @@ type connection struct {
 	cancel context.CancelFunc
 
 	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
+	// sendingResults keeps the batches of verdicts in order.
+	sendingResults sync.Mutex
 
 	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because a new fenced pod can start
 	// only after a renewal.

@@ -849,9 +849,49 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // a concurrent attempt changes the verdict
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
 	})
-	if c := o.batch(true).GetChanges(); len(c) != 1 || c[0].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
-		t.Errorf("sent %v, want a failure", c)
+	if c := o.batch(true).GetChanges(); len(c) != 2 || c[1].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+		t.Errorf("sent %v, want the queued verdict and then a failure", c)
 	}
+}
+
+func TestTheLastTenChangesWithoutASessionAreSentInOrder(t *testing.T) {
+	p := pod("a")
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
+	var state spec.ProbeState
+	for i := range 15 {
+		state = spec.ProbeState{ID: liveness(p), Verdict: spec.Result(1 + i%2), Since: time.Unix(int64(i), 0)}
+		o.deps.Results.SetState(state)
+	}
+	state.RunLength = 9
+	o.deps.Results.resync(func() []spec.ProbeState { return []spec.ProbeState{state} })
+	changes := o.batch(true).GetChanges()
+	var got []int64
+	for _, c := range changes {
+		got = append(got, c.GetSince().GetSeconds())
+	}
+	if want := []int64{5, 6, 7, 8, 9, 10, 11, 12, 13, 14}; !slices.Equal(got, want) || changes[9].GetRunLength() != 9 {
+		t.Errorf("sent %v, want the changes at %v, the last with the current run length", changes, want)
+	}
+}
+
+func TestASessionSendsAllVerdictsBeforeItsFirstStatuses(t *testing.T) {
+	p := pod("a")
+	withSession(t, func(w *world) {
+		w.states = []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultFailure}}
+		w.opening = func(l *link) error {
+			l.welcome()
+			l.assign(&agentv1.Assignments{Full: true, Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
+			return nil
+		}
+	}, func(w *world) {
+		time.Sleep(10 * time.Second)
+		sent := w.received(w.link(1))
+		verdicts := slices.IndexFunc(sent, func(m *agentv1.ConnectRequest) bool { return len(m.GetResults().GetChanges()) > 0 })
+		statuses := slices.IndexFunc(sent, func(m *agentv1.ConnectRequest) bool { return m.GetStatuses() != nil })
+		if verdicts < 0 || statuses < verdicts {
+			t.Errorf("verdicts are message %d and statuses are message %d of %v", verdicts, statuses, sent)
+		}
+	})
 }
 
 func TestVerdictsOfUnassignedPodsAreDropped(t *testing.T) {

@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// historyTimeout is how long to wait for an agent to send the container history. If the timeout expires, the diagnosis uses only
-// the coordinator's data.
+// historyTimeout is how long to wait for an agent to send a pod's history. If the timeout expires, a diagnosis uses only the
+// coordinator's data.
 const historyTimeout = 5 * time.Second
 
 // GetPodStory explains how a pod reached its current state, for "muster why".
@@ -34,7 +34,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 	}
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
-	f.Moves = movesOf(v, p.UID)
+	f.Moves, f.Epoch, f.Changes = movesOf(v, p.UID), p.Epoch, s.deps.Probes.Changes(s.deps.Cache, p.Pod)
 	if p.Binding == nil {
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {
@@ -49,9 +49,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		if f.Histories, f.AgentError, err = s.fetchHistories(ctx, &p, req.GetContainer()); err != nil {
 			return nil, err
 		}
-		if f.FromAgent = f.AgentError == ""; !f.FromAgent {
-			f.Histories = s.cachedHistories(rows)
-		}
+		f.FromAgent = f.AgentError == ""
 	}
 	result := diagnosis.Diagnose(f)
 	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&result)}, nil
@@ -108,21 +106,6 @@ func (s *podService) fetchHistories(
 		return nil, "the request is not supported by its version", nil
 	}
 	return nil, err.Error(), nil
-}
-
-// cachedHistories builds container histories from the recent probe results that the coordinator keeps.
-func (s *podService) cachedHistories(rows []probes.Row) (all []spec.ContainerHistory) {
-	for i := range rows {
-		id := rows[i].ID
-		n := slices.IndexFunc(all, func(e spec.ContainerHistory) bool { return e.Container == id.Container })
-		if n < 0 {
-			n, all = len(all), append(all, spec.ContainerHistory{Container: id.Container})
-		}
-		for _, a := range s.deps.Probes.Recent(id) {
-			all[n].Results = append(all[n].Results, spec.ProbeAttempt{ID: id, Attempt: a})
-		}
-	}
-	return all
 }
 
 // whyNotMoved explains why a pod is still bound to a lost node. It returns "" if nothing prevents the move.

@@ -77,38 +77,99 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	wantStatus(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
 }
 
-func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
-	w := serve(t)
+// moved creates pod "a" on node n2. Its liveness probe has a stored change on n1, a stored one on n2 and an unstored one on n2.
+func (w *fixture) moved() {
 	a := w.create("a")
-	epoch := w.bind(a, "n1")
-	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error { return dispatch.ErrNoSession }
+	epoch := w.bind(a, "n2")
 	id := spec.ProbeID{PodUID: a.GetMeta().GetUid(), Container: "c", Kind: spec.Liveness}
 	name := spec.ObjectName{Namespace: "default", Name: "a"}
-	w.probes.Declare(id.PodUID, name, "n1", 5, []spec.ProbeState{{ID: id, Pod: name}})
+	cause := &spec.Attempt{Start: time.Unix(1, 0), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure, Output: "no database"}
+	w.put(store.ProbesKey(name), &spec.ProbeRecord{UID: id.PodUID, Changes: []spec.VerdictChange{
+		{Time: time.Unix(1, 0), Container: "c", Kind: spec.Liveness, Verdict: spec.ResultFailure, Cause: cause, Node: "n1", Epoch: epoch - 1},
+		{Time: time.Unix(2, 0), Container: "c", Kind: spec.Liveness, Verdict: spec.ResultSuccess, Node: "n2", Epoch: epoch},
+	}})
+	w.probes.Declare(id.PodUID, name, "n2", epoch, []spec.ProbeState{{ID: id, Pod: name}})
+	w.probes.SetVerdict(w.probes.Handle(probes.Key{ProbeID: id, Epoch: epoch}),
+		&spec.ProbeState{Verdict: spec.ResultFailure, Since: time.Unix(3, 0), Reason: spec.ReasonContainerExited})
+}
+
+func TestDiagnosisShowsTheChangesThatTheAgentCannotShow(t *testing.T) {
+	w := serve(t)
+	w.moved()
+	diagnose := func() (changes, notes []string) {
+		r, err := w.pods.GetPodStory(t.Context(), &musterv1.GetPodStoryRequest{Name: "a"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, step := range r.GetStory().GetSteps() {
+			if step.GetKind() == musterv1.StoryStepKind_STORY_STEP_KIND_VERDICT {
+				changes = append(changes, step.GetText())
+			}
+		}
+		return changes, r.GetStory().GetNotes()
+	}
+	want := []string{
+		"liveness verdict on node n1: failure; probe failed: no database (took 0s)",
+		"liveness verdict on node n2: success",
+		"liveness verdict on node n2: failure (container exited)",
+	}
+	w.connected["n2"] = true
+	if changes, notes := diagnose(); !slices.Equal(changes, want[:1]) || len(notes) != 0 {
+		t.Errorf("with the agent: changes %q and notes %q, want only %q", changes, notes, want[0])
+	}
+	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error { return dispatch.ErrNoSession }
+	changes, notes := diagnose()
+	if !slices.Equal(changes, want) {
+		t.Errorf("without the agent: changes %q, want %q", changes, want)
+	}
+	if len(notes) != 1 || !strings.Contains(notes[0], "no session") || !strings.Contains(notes[0], "attempts are not available") {
+		t.Errorf("no note about the missing session: %q", notes)
+	}
+}
+
+func TestVerdictChangesAreListedWithoutAnAgent(t *testing.T) {
+	w := serve(t)
+	w.moved()
+	list := func(req *musterv1.ListVerdictChangesRequest) (*musterv1.ListVerdictChangesResponse, error) {
+		return w.probe.ListVerdictChanges(t.Context(), req)
+	}
+	r, err := list(&musterv1.ListVerdictChangesRequest{Pod: "a", Container: "c", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS})
+	if c := r.GetChanges(); err != nil || len(c) != 3 || c[0].GetNode() != "n1" || c[0].GetCause().GetOutput() != "no database" ||
+		c[0].GetEpoch() == r.GetEpoch() || c[2].GetEpoch() != r.GetEpoch() || c[2].GetReason() != musterv1.VerdictChange_REASON_CONTAINER_EXITED {
+		t.Errorf("got %v, %v, want one change on n1 and two on n2", r, err)
+	}
+	if r, err := list(&musterv1.ListVerdictChangesRequest{Pod: "a", Kind: musterv1.ProbeKind_PROBE_KIND_STARTUP}); err != nil ||
+		len(r.GetChanges()) != 0 {
+		t.Errorf("another kind: got %v, %v, want no changes", r, err)
+	}
+	_, err = list(&musterv1.ListVerdictChangesRequest{Pod: "a", Container: "nope"})
+	wantStatus(t, "no such container", err, codes.InvalidArgument, "INVALID")
+	_, err = list(&musterv1.ListVerdictChangesRequest{Pod: "a", Kind: 9})
+	wantStatus(t, "no such kind", err, codes.InvalidArgument, "INVALID")
+	_, err = list(&musterv1.ListVerdictChangesRequest{Pod: "b"})
+	wantStatus(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
+}
+
+func TestListProbesIncludesRecentAttemptsOnRequest(t *testing.T) {
+	w := serve(t)
+	id := spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}
+	w.probes.Declare("u", spec.ObjectName{Namespace: "default", Name: "a"}, "n1", 5, []spec.ProbeState{{ID: id}})
 	for i := range 12 {
 		w.observe(probes.Key{ProbeID: id, Epoch: 5}, spec.Attempt{
 			Start: time.Unix(int64(i), 0), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
 		})
 	}
-	status := spec.PodStatus{Phase: spec.PhaseRunning, Containers: []spec.ContainerStatus{{Name: "c", Restarts: 1,
-		State: spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}},
-		Last:  spec.ContainerState{Terminated: &spec.Terminated{ExitCode: 137, Signal: 9, FinishedAt: time.Unix(100, 0), ID: "i"}}}}}
-	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: id.PodUID, Epoch: epoch, Status: status})
-	r, err := w.pods.GetPodStory(t.Context(), &musterv1.GetPodStoryRequest{Name: "a"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := r.GetStory()
-	if s.GetFromAgent() || len(s.GetNotes()) != 1 || !strings.Contains(s.GetNotes()[0], "no session") {
-		t.Errorf("no note about the missing session: %v", s.GetNotes())
-	}
-	var result []int64
-	for _, step := range s.GetSteps() {
-		if step.GetAttempt() != nil {
-			result = append(result, step.GetAttempt().GetTime().GetSeconds())
+	for include, want := range map[bool][]int64{false: nil, true: {4, 5, 6, 7, 8, 9, 10, 11}} {
+		r, err := w.probe.ListProbes(t.Context(), &musterv1.ListProbesRequest{IncludeRecent: include})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if len(result) != probes.RingSize || result[0] != 4 || result[7] != 11 {
-		t.Errorf("the diagnosis has the attempts %v, want 4 to 11", result)
+		var got []int64
+		for _, a := range r.GetProbes()[0].GetRecent() {
+			got = append(got, a.GetTime().GetSeconds())
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("include_recent %v: attempts at %v, want %v", include, got, want)
+		}
 	}
 }

@@ -14,7 +14,6 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -71,11 +70,9 @@ func (s *probeService) WatchProbeResults(
 // container, and an unspecified kind matches any kind.
 func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	kinds := spec.ProbeKinds[:]
-	if kind != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
-		k, err := wire.ProbeKindFromProto(kind)
-		if err != nil {
-			return invalid("kind", err.Error())
-		}
+	if k, err := optionalKind("kind", kind); err != nil {
+		return err
+	} else if k != 0 {
 		kinds = []spec.ProbeKind{k}
 	}
 	if err := checkContainer(p, "container", container); err != nil {

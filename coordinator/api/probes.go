@@ -34,9 +34,9 @@ func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err e
 	if err != nil {
 		return out, err
 	}
-	kind, err := wire.ProbeKindFromProto(f.GetKind())
-	if err != nil && f.GetKind() != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
-		return out, invalid("filter.kind", err.Error())
+	kind, err := optionalKind("filter.kind", f.GetKind())
+	if err != nil {
+		return out, err
 	}
 	verdict, err := wire.ProbeResultFromProto(f.GetVerdict())
 	anyVerdict := f.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_UNSPECIFIED
@@ -79,7 +79,7 @@ func (s *probeService) page(f *musterv1.ProbeFilter, size int32, token string) (
 
 func probeToProto(r *probes.Row) *musterv1.ProbeState {
 	pb := wire.ProbeStateToProto(&r.ProbeState)
-	pb.Node = r.Node
+	pb.Node, pb.Stale = r.Node, r.Stale
 	return pb
 }
 
@@ -94,9 +94,47 @@ func (s *probeService) ListProbes(_ context.Context, req *musterv1.ListProbesReq
 	}
 	resp := &musterv1.ListProbesResponse{NextPageToken: next}
 	for i := range rows {
-		resp.Probes = append(resp.Probes, probeToProto(&rows[i]))
+		pb := probeToProto(&rows[i])
+		if req.GetIncludeRecent() {
+			for _, a := range s.deps.Probes.Recent(rows[i].ID) {
+				pb.Recent = append(pb.Recent, wire.ProbeAttemptToProto(rows[i].ID, &a))
+			}
+		}
+		resp.Probes = append(resp.Probes, pb)
 	}
 	return resp, nil
+}
+
+func (s *probeService) ListVerdictChanges(
+	_ context.Context, req *musterv1.ListVerdictChangesRequest,
+) (*musterv1.ListVerdictChangesResponse, error) {
+	kind, err := optionalKind("kind", req.GetKind())
+	if err != nil {
+		return nil, err
+	}
+	p, _, err := s.lookupPod(req.GetNamespace(), req.GetPod())
+	if err != nil {
+		return nil, err
+	}
+	if err := checkContainer(&p, "container", req.GetContainer()); err != nil {
+		return nil, err
+	}
+	resp := &musterv1.ListVerdictChangesResponse{Epoch: p.Epoch}
+	for _, c := range s.deps.Probes.Changes(s.deps.Cache, p.Pod) {
+		if (req.GetContainer() == "" || req.GetContainer() == c.Container) && (kind == 0 || kind == c.Kind) {
+			resp.Changes = append(resp.Changes, wire.VerdictChangeToProto(&c))
+		}
+	}
+	return resp, nil
+}
+
+// optionalKind converts the probe kind in the named field of a request. It returns 0 if the field is unset.
+func optionalKind(field string, k musterv1.ProbeKind) (spec.ProbeKind, error) {
+	kind, err := wire.ProbeKindFromProto(k)
+	if err != nil && k != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
+		return 0, invalid(field, err.Error())
+	}
+	return kind, nil
 }
 
 var changeTypes = map[probes.ChangeType]musterv1.ChangeType{
@@ -160,7 +198,9 @@ func (s *probeService) ListProbeResults(
 		Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind(), Limit: limit,
 	}}}
 	resp := &musterv1.ListProbeResultsResponse{}
-	err = s.deps.Sessions.Ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
+	actx, cancel := context.WithTimeout(ctx, historyTimeout)
+	defer cancel()
+	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
 			return fromAgentError(e)
 		}
@@ -170,6 +210,9 @@ func (s *probeService) ListProbeResults(
 		}
 		return nil
 	})
+	if err != nil && ctx.Err() == nil && actx.Err() != nil {
+		err = fmt.Errorf("node %q did not respond within %s: %w", p.Node(), historyTimeout, ErrNodeUnreachable)
+	}
 	if err != nil {
 		return nil, err
 	}

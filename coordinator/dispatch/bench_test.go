@@ -66,7 +66,7 @@ func BenchmarkTakeResults(b *testing.B) {
 		s := &session{}
 		for j := range pods {
 			p := podWithProbes(i, j)
-			d.deps.Probes.Declare(p.UID, p.Key(), "n", 1, probes.Declared(p, nil, time.Time{}))
+			d.deps.Probes.Declare(p.UID, p.Key(), "n", 1, probes.Declared(p, 1, nil))
 			s.handles.declare(&fleet.Pod{Pod: p, Epoch: 1}, d.deps.Probes)
 		}
 		sessions[i] = s

@@ -3,8 +3,9 @@
 // are made elsewhere: package lease grants leases, and package leader chooses the node for each pod.
 //
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
-// requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server. oldbindings.go
-// records that a pod's earlier instance has stopped, which allows a waiting fenced pod to start.
+// verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes
+// from overloading the server. oldbindings.go records that a pod's earlier instance has stopped, which allows a waiting fenced pod
+// to start.
 //
 // [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
 // in both directions. Join and RotateCertificate give agents their certificates.
@@ -149,7 +150,7 @@ func New(cfg Config, deps Deps) *Dispatch {
 	}
 }
 
-// Run tracks the changes in the store and writes the pod statuses that agents report. When ctx is canceled, it closes all
+// Run tracks the changes in the store and writes the statuses and verdicts that agents report. When ctx is canceled, it closes all
 // sessions and returns.
 func (d *Dispatch) Run(ctx context.Context) error {
 	var writers sync.WaitGroup
@@ -196,6 +197,7 @@ func (d *Dispatch) index(v *store.View) {
 		d.bindLocked(rec.Key.ObjectName(), rec.Value.(*spec.Binding).Node)
 	}
 	for _, s := range d.sessions {
+		d.updateStaleLocked(s.node)
 		s.mark("")
 		s.wake()
 	}
@@ -214,10 +216,7 @@ func (d *Dispatch) declareAllProbes(v *store.View) {
 	for from := 0; from < len(names); from += declareBatch {
 		g.Go(func() error {
 			for i := from; i < min(from+declareBatch, len(names)); i++ {
-				if p, ok := fleet.LookupPod(v, names[i]); ok && d.shouldRun(v, &p) {
-					uids[i] = p.UID
-					d.declare(&p)
-				}
+				uids[i] = d.declareIfRunning(v, names[i])
 			}
 			return nil
 		})
@@ -233,8 +232,19 @@ func (d *Dispatch) declareAllProbes(v *store.View) {
 // declareBatch is the number of pods per goroutine in declareAllProbes.
 const declareBatch = 1000
 
+// declareIfRunning declares the probes of the named pod and returns its UID. It returns "" if the pod is unbound or stopped.
+func (d *Dispatch) declareIfRunning(v *store.View, name spec.ObjectName) string {
+	p, ok := fleet.LookupPod(v, name)
+	if !ok || p.Binding == nil || p.Stopped() {
+		return ""
+	}
+	d.declare(&p)
+	return p.UID
+}
+
+// declare adds the probes of a bound pod to Deps.Probes, with their stored verdicts.
 func (d *Dispatch) declare(p *fleet.Pod) {
-	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
+	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Epoch, d.deps.Probes.Changes(d.deps.Cache, p.Pod)))
 }
 
 // shouldRun reports whether a bound pod should be sent to its node. A stopped pod is never sent. A pod that was restored from a
@@ -299,6 +309,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 			node := ""
 			if c.Record != nil {
 				node = c.Record.Value.(*spec.Binding).Node
+				d.declareIfRunning(d.deps.Cache.View(), name)
 			} else {
 				d.deps.Probes.Forget(d.uids[name], c.Revision)
 			}
@@ -316,9 +327,14 @@ func (d *Dispatch) apply(changes store.Changes) {
 			}
 			d.wakeLocked(d.bound[name])
 		case store.PodStatuses:
-			if c.Record == nil || c.Record.Value.(*spec.ReportedStatus).Stopped { // other status changes do not affect assignments
+			if c.Record == nil {
+				d.wakeLocked(d.bound[name])
+			} else if r := c.Record.Value.(*spec.ReportedStatus); r.Stopped { // other status changes do not affect assignments
+				d.deps.Probes.Forget(r.UID, r.Epoch)
 				d.wakeLocked(d.bound[name])
 			}
+		case store.NodeStatus:
+			d.updateStaleLocked(c.Key.Name)
 		case store.Config:
 			// Some assignments are delayed after a snapshot restore. The sessions may now be able to send them.
 			if c.Key == restore.Key {

@@ -518,38 +518,35 @@ func TestProbeResultsAreMatchedByHandle(t *testing.T) {
 	}
 }
 
-func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
+func TestANewCoordinatorListsTheStoredVerdictsOfCurrentBindings(t *testing.T) {
 	w := serve(t)
-	reported := func(name string, epoch int64) {
-		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}),
-			&spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
-				Containers: []spec.ContainerStatus{
-					{Name: "c", Started: true, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Now()}}},
-				},
-			}})
+	stored := func(name, uid string, epoch int64) {
+		w.put(store.ProbesKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.ProbeRecord{UID: uid, Changes: []spec.VerdictChange{
+			{Container: "c", Kind: spec.Liveness, Verdict: spec.ResultFailure, Epoch: epoch},
+			{Container: "c", Kind: spec.Liveness, Verdict: spec.ResultSuccess, Epoch: epoch},
+		}})
 	}
-	reported("web", w.bind("web", "node-1"))
-	reported("moved", w.bind("moved", "node-1")-1)
+	stored("web", "uid-web", w.bind("web", "node-1"))
+	stored("moved", "uid-moved", w.bind("moved", "node-1")-1)
+	stored("namesake", "uid-earlier", w.bind("namesake", "node-1"))
 	table := probes.New()
 	table.Declare("uid-gone", spec.ObjectName{Name: "gone"}, "node-1", 1, []spec.ProbeState{{}})
 	again := New(Config{}, Deps{Cache: w.cache, Probes: table})
 	again.index(w.cache.View())
 	again.declareAllProbes(w.cache.View())
-	want := map[string]spec.Result{"web": spec.ResultSuccess, "moved": spec.ResultUnknown}
+	want := map[string]spec.Result{"web": spec.ResultSuccess, "moved": spec.ResultUnknown, "namesake": spec.ResultUnknown}
 	rows := table.List(probes.Filter{})
 	for _, r := range rows {
-		if v, ok := want[r.Pod.Name]; !ok || r.Verdict != v || r.Node != "node-1" {
-			t.Errorf("%s of %s: %v, want %v", r.Pod.Name, r.Node, r.Verdict, v)
+		if v, ok := want[r.Pod.Name]; !ok || r.Verdict != v || r.Node != "node-1" || !r.Stale {
+			t.Errorf("%+v, want the stale verdict %v", r, v)
 		}
 	}
 	if len(rows) != len(want) {
 		t.Errorf("%d probes, want %d", len(rows), len(want))
 	}
 	// Deleting a pod or its binding must remove the pod's probes, even if no agent is connected.
-	for i, name := range []string{"web", "moved"} {
-		key := []store.Key{
-			store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}),
-		}[i]
+	for name, family := range map[string]store.Family{"web": store.Pods, "moved": store.Bindings, "namesake": store.Pods} {
+		key := store.Key{Family: family, Namespace: "default", Name: name}
 		again.apply(store.Changes{
 			Revision: w.cache.View().Revision() + 1, Changes: []store.Change{{Key: key, Revision: w.cache.View().Revision() + 1}},
 		})

@@ -81,6 +81,9 @@ type session struct {
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
+	// reported is true once the agent has sent the verdicts of all its probes. Sessions.mu guards it.
+	reported bool
+
 	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not reported in this session. Only the
 	// receiving goroutine uses it.
 	unreportedOldBindings map[bindingID]store.Key
@@ -284,6 +287,7 @@ func (d *Dispatch) dismiss(s *session) {
 	d.mu.Lock()
 	if d.sessions[s.node] == s {
 		delete(d.sessions, s.node)
+		d.updateStaleLocked(s.node)
 	}
 	d.mu.Unlock()
 	d.deps.Leases.Closed(s.node, s.number)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -42,10 +43,18 @@ type statusQueue struct {
 	byPod map[spec.ObjectName]pendingStatus
 	order []spec.ObjectName
 	ready chan struct{}
+	// deferred has the statuses that wait for the write limit. A newer status of the pod replaces its entry.
+	deferred map[spec.ObjectName]pendingStatus
+
+	// limit is used only by the queue's writer.
+	limit writeLimit
 }
 
 func newStatusQueue() *statusQueue {
-	return &statusQueue{byPod: map[spec.ObjectName]pendingStatus{}, ready: make(chan struct{}, 1)}
+	return &statusQueue{
+		byPod: map[spec.ObjectName]pendingStatus{}, ready: make(chan struct{}, 1), deferred: map[spec.ObjectName]pendingStatus{},
+		limit: writeLimit{},
+	}
 }
 
 // put queues a newly received status.
@@ -54,9 +63,40 @@ func (q *statusQueue) put(p pendingStatus) { q.add(p, true) }
 // putBack requeues a status that could not be written, unless a newer one has arrived.
 func (q *statusQueue) putBack(p pendingStatus) { q.add(p, false) }
 
+// deferStatus keeps a status out of the queue until resumeDeferred is called. It drops the status if a newer one has arrived.
+func (q *statusQueue) deferStatus(p pendingStatus) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if _, newer := q.byPod[p.name]; !newer {
+		q.deferred[p.name] = p
+	}
+}
+
+// resumeDeferred queues all deferred statuses again.
+func (q *statusQueue) resumeDeferred() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, p := range q.deferred {
+		q.addLocked(p, false)
+	}
+}
+
+// has reports whether a status of the pod is queued.
+func (q *statusQueue) has(pod spec.ObjectName) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	_, ok := q.byPod[pod]
+	return ok
+}
+
 func (q *statusQueue) add(p pendingStatus, newer bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.addLocked(p, newer)
+}
+
+func (q *statusQueue) addLocked(p pendingStatus, newer bool) {
+	delete(q.deferred, p.name)
 	old, ok := q.byPod[p.name]
 	same := ok && old.report.Epoch == p.report.Epoch
 	switch {
@@ -84,7 +124,9 @@ func (q *statusQueue) take(n int) []pendingStatus {
 		batch = append(batch, q.byPod[name])
 		delete(q.byPod, name)
 	}
-	q.order = q.order[n:]
+	if q.order = q.order[n:]; len(q.order) > 0 {
+		wake.Notify(q.ready)
+	}
 	return batch
 }
 
@@ -116,6 +158,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
 	}
+	d.markReported(s)
 	v := d.deps.Cache.View()
 	ack := &agentv1.StatusAck{}
 	var notYours []*spec.ReportedStatus
@@ -152,11 +195,20 @@ func (s *session) ack(a *agentv1.StatusAck) {
 	}
 }
 
-// writeStatuses writes the statuses from q in batches of up to store.MaxOps, until ctx is canceled.
+// writeStatuses writes the statuses from q in batches of up to store.MaxOps, and the verdicts of q's pods, until ctx is canceled.
 func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
-	for wake.Wait(ctx, q.ready) {
-		for batch := q.take(store.MaxOps); len(batch) > 0; batch = q.take(store.MaxOps) {
-			for !d.writeBatch(ctx, batch) {
+	tick := time.NewTicker(verdictTick)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			q.limit.expire()
+			q.resumeDeferred()
+			d.writeVerdicts(ctx, q)
+		case <-q.ready:
+			for batch := q.take(store.MaxOps); !d.writeBatch(ctx, batch); {
 				if !wake.Sleep(ctx, 200*time.Millisecond) {
 					return
 				}
@@ -179,9 +231,9 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 		})
 }
 
-// writeBatch stores pod statuses and acknowledges them to the agents. Each write succeeds only if the pod's binding and the
-// node's lease are unchanged. writeBatch returns false if the batch must be retried. Retrying is safe, because the writes are
-// idempotent.
+// writeBatch stores pod statuses and acknowledges them to the agents. Each write includes the pod's unstored verdicts, and succeeds
+// only if the pod's binding and the node's lease are unchanged. writeBatch returns false if the batch must be retried. Retrying is
+// safe, because the writes are idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -203,12 +255,14 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	}
 	var txns []store.Txn
 	var writes []pendingStatus
-	var leases []int64 // for each write, the revision that the node's lease must still have
+	var leases []int64              // for each write, the revision that the node's lease must still have
+	var verdicts []*probes.Unstored // for each write, the changes of verdicts that it includes, or nil
 	for _, p := range batch {
 		if p.notYours(v) {
 			answer(p, false)
 			continue
 		}
+		q := d.statuses.of(p.name)
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
 			// A finished pod stays finished, even if the agent has lost its state.
@@ -219,21 +273,28 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 				answer(p, true) // the status is unchanged, or the pod is already recorded as stopped
 				continue
 			}
+			if !q.limit.allows(p.name) && mayDefer(old, p.report) {
+				q.deferStatus(p)
+				continue
+			}
 		}
 		lease, ok := d.deps.Leases.Revision(p.from.node, p.from.number)
 		if !ok {
 			p.from.cancel(errLease) // the agent resends the status in its next session
 			continue
 		}
-		txns = append(txns, store.Txn{
+		txn := store.Txn{
 			If: []store.Cond{
 				{Key: store.BindingKey(p.name), Revision: p.report.Epoch},
 				{Key: store.Key{Family: store.NodeLeases, Name: p.from.node}, Revision: lease},
 			},
 			Then: []store.Write{{Key: store.StatusKey(p.name), Value: p.report}},
-		})
-		writes = append(writes, p)
-		leases = append(leases, lease)
+		}
+		unstored := d.deps.Probes.Unstored(p.report.UID)
+		if unstored != nil {
+			txn.Then = append(txn.Then, unstored.Write(v))
+		}
+		txns, writes, leases, verdicts = append(txns, txn), append(writes, p), append(leases, lease), append(verdicts, unstored)
 	}
 	if len(txns) > 0 {
 		revision, errs, err := d.deps.Store.CommitEach(ctx, txns)
@@ -255,6 +316,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		v = d.deps.Cache.View()
 		for i, p := range writes {
 			if errs[i] == nil {
+				d.statuses.of(p.name).limit.count(p.name)
+				d.deps.Probes.Release(verdicts[i])
 				answer(p, true)
 				continue
 			}

@@ -85,7 +85,7 @@ func removeTxn(p *fleet.Pod) store.Txn {
 	name := p.Key()
 	t := store.Txn{
 		If:   []store.Cond{{Key: store.PodKey(name), Revision: p.PodRevision}, {Key: store.BindingKey(name), Revision: p.Epoch}},
-		Then: []store.Write{{Key: store.PodKey(name)}, {Key: store.StopKey(name)}, {Key: store.StatusKey(name)}},
+		Then: []store.Write{{Key: store.PodKey(name)}, {Key: store.StopKey(name)}, {Key: store.StatusKey(name)}, {Key: store.ProbesKey(name)}},
 	}
 	if p.Binding != nil {
 		t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})

@@ -1,6 +1,8 @@
 // Package probes keeps the verdict and the recent attempts of every probe in the cluster. Package dispatch writes the agents'
-// results to a Table, and the API lists and watches it. The table is only in memory, because agents resend their probe states in
-// each session.
+// results to a Table, and the API lists and watches it.
+//
+// Attempts are only in memory. Each change of a verdict also goes to the pod's record in the store (changes.go). A new coordinator
+// fills its Table from these records, so it can answer before any agent has connected.
 package probes
 
 import (
@@ -35,6 +37,8 @@ type Row struct {
 	spec.ProbeState
 	Node  string
 	Epoch int64
+	// Stale means that the verdict may be out of date. See Table.SetStale.
+	Stale bool
 }
 
 // Filter selects probes. Empty fields match everything.
@@ -46,7 +50,7 @@ type Filter struct {
 
 func (f *Filter) matches(e *entry) bool {
 	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name ||
-		f.Node != "" && f.Node != e.pod.node {
+		f.Node != "" && f.Node != e.pod.node.name {
 		return false
 	}
 	if f.Match == nil {
@@ -78,12 +82,19 @@ type Change struct {
 type pod struct {
 	uid   string
 	name  spec.ObjectName
-	node  string
+	node  *node
 	epoch int64
 	// gone is true once the pod was removed from the table.
 	gone bool
 	// probes is sorted by container and kind. The slice is never reallocated, because Handle values point to its elements.
 	probes []entry
+}
+
+// node is a node that has probes or reports their verdicts.
+type node struct {
+	name  string
+	stale bool
+	pods  map[*pod]struct{}
 }
 
 // entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
@@ -107,6 +118,7 @@ type entry struct {
 	period             time.Duration
 	since              time.Time
 	errored            string
+	cause              *spec.Attempt
 }
 
 // noEpoch is the epoch of a removed probe. It makes every Handle of that probe invalid.
@@ -121,9 +133,9 @@ func (e *entry) row() Row {
 	return Row{
 		ProbeState: spec.ProbeState{
 			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run,
-			ErroredReason: e.errored,
+			ErroredReason: e.errored, Cause: e.cause,
 		},
-		Node: e.pod.node, Epoch: e.pod.epoch,
+		Node: e.pod.node.name, Epoch: e.pod.epoch, Stale: e.pod.node.stale,
 	}
 }
 
@@ -191,9 +203,10 @@ func (e *entry) newest() *sample {
 	return &e.ring[(e.n-1)%RingSize]
 }
 
-// rowWithLast returns the probe's state including its last attempt.
+// rowWithLast returns the probe's state including its last attempt. After a coordinator's start, only the stored cause is known.
 func (e *entry) rowWithLast() Row {
 	r := e.row()
+	r.Last = e.cause
 	if e.n > 0 {
 		last := e.at(e.n - 1)
 		r.Last = &last
@@ -220,9 +233,12 @@ func (h Handle) live() *entry {
 type Table struct {
 	created time.Time
 
-	mu   sync.Mutex
-	pods map[string]*pod // by uid
-	subs map[*Subscription]struct{}
+	mu    sync.Mutex
+	pods  map[string]*pod // by uid
+	nodes map[string]*node
+	// unstored has the changes that the store may not have yet, by pod UID. An entry outlives the removal of its pod from the table.
+	unstored map[string]*Unstored
+	subs     map[*Subscription]struct{}
 	// order lists the pods, sorted by namespace, name and UID.
 	order []*pod
 	// unsorted lists the pods that were added since the last sort.
@@ -237,7 +253,50 @@ type Table struct {
 
 // New returns an empty table.
 func New() *Table {
-	return &Table{created: time.Now(), pods: map[string]*pod{}, subs: map[*Subscription]struct{}{}}
+	return &Table{
+		created: time.Now(), pods: map[string]*pod{}, nodes: map[string]*node{}, unstored: map[string]*Unstored{},
+		subs: map[*Subscription]struct{}{},
+	}
+}
+
+// nodeLocked returns the named node, and adds it if necessary.
+func (t *Table) nodeLocked(name string) *node {
+	if t.nodes[name] == nil {
+		t.nodes[name] = &node{name: name, stale: true, pods: map[*pod]struct{}{}}
+	}
+	return t.nodes[name]
+}
+
+// leaveNodeLocked removes p from the pods of its node, if it has one.
+func (t *Table) leaveNodeLocked(p *pod) {
+	if p.node != nil {
+		delete(p.node.pods, p)
+		t.dropUnusedLocked(p.node)
+	}
+}
+
+func (t *Table) dropUnusedLocked(n *node) {
+	if n.stale && len(n.pods) == 0 {
+		delete(t.nodes, n.name)
+	}
+}
+
+// SetStale sets whether the verdicts from a node may be out of date, and notifies subscribers of a change. Every node is stale until
+// SetStale is called for it.
+func (t *Table) SetStale(name string, stale bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n := t.nodeLocked(name)
+	defer t.dropUnusedLocked(n)
+	if n.stale == stale {
+		return
+	}
+	n.stale = stale
+	for p := range n.pods {
+		for i := range p.probes {
+			t.notify(&p.probes[i])
+		}
+	}
 }
 
 // find returns the state of a probe, or nil.
@@ -274,10 +333,12 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		p = &pod{uid: uid, name: name, probes: make([]entry, len(probes))}
 		t.pods[uid], t.unsorted = p, append(t.unsorted, p)
 	}
-	if !fresh && p.epoch == epoch && p.node == node {
+	if !fresh && p.epoch == epoch && p.node.name == node {
 		return
 	}
-	p.epoch, p.node = epoch, node
+	t.leaveNodeLocked(p)
+	p.epoch, p.node = epoch, t.nodeLocked(node)
+	p.node.pods[p] = struct{}{}
 	for i := range probes {
 		state, e := &probes[i], &p.probes[i]
 		if !fresh {
@@ -286,7 +347,7 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		t.verdicts[state.Verdict]++
 		*e = entry{
 			epoch: epoch, pod: p, container: state.ID.Container, kind: state.ID.Kind, handler: state.Handler, period: state.Period,
-			verdict: state.Verdict, since: state.Since, run: state.RunLength, errored: state.ErroredReason,
+			verdict: state.Verdict, since: state.Since, run: state.RunLength, errored: state.ErroredReason, cause: state.Cause,
 		}
 		t.notify(e)
 	}
@@ -312,6 +373,7 @@ func (t *Table) forget(p *pod) {
 		return
 	}
 	delete(t.pods, p.uid)
+	t.leaveNodeLocked(p)
 	p.gone = true
 	for i := range p.probes {
 		e := &p.probes[i]
@@ -380,7 +442,8 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	}
 }
 
-// SetVerdict records the probe state that an agent reports, and notifies subscribers if it has changed.
+// SetVerdict records the probe state that an agent reports, and notifies subscribers if it has changed. A new verdict or cause
+// also becomes an [Unstored] change.
 func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -388,7 +451,12 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	if e == nil {
 		return
 	}
-	changed := e.verdict != s.Verdict || e.errored != s.ErroredReason || !e.since.Equal(s.Since)
+	changed := e.verdict != s.Verdict || !e.since.Equal(s.Since) || !sameAttempt(e.cause, s.Cause)
+	if changed {
+		e.cause = s.Cause.AsCause()
+		t.addUnstoredLocked(e, s)
+	}
+	changed = changed || e.errored != s.ErroredReason
 	t.verdicts[e.verdict]--
 	t.verdicts[s.Verdict]++
 	e.verdict, e.since, e.errored = s.Verdict, s.Since, s.ErroredReason
@@ -621,34 +689,4 @@ func (t *Table) notify(e *entry) {
 		}
 		wake.Notify(s.c)
 	}
-}
-
-// Declared returns the initial states of a pod's probes. These states apply until the pod's agent reports the real states.
-//
-// The verdicts are inferred from the last reported status, which may be nil. A ready container has passed all its probes. A
-// started container has passed its startup and liveness probes.
-func Declared(p *spec.Pod, reported *spec.ReportedStatus, now time.Time) []spec.ProbeState {
-	all := p.Spec.AllContainers()
-	out := make([]spec.ProbeState, 0, len(all)*len(spec.ProbeKinds))
-	for _, c := range all {
-		var status *spec.ContainerStatus
-		if reported != nil {
-			status = reported.Status.Container(c.Name)
-		}
-		for _, kind := range spec.ProbeKinds {
-			probe := c.Probe(kind)
-			if probe == nil {
-				continue
-			}
-			s := spec.ProbeState{
-				ID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Pod: p.Key(), Handler: probe.HandlerName(),
-				Period: probe.Period, Since: now,
-			}
-			if status != nil && status.State.Running != nil && (status.Ready || status.Started && kind != spec.Readiness) {
-				s.Verdict, s.Since = spec.ResultSuccess, status.State.Running.StartedAt
-			}
-			out = append(out, s)
-		}
-	}
-	return out
 }

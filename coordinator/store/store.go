@@ -58,6 +58,7 @@ const (
 	Bindings     Family = "bindings"    // *spec.Binding, written by the leader
 	Stops        Family = "stops"       // *spec.Stop, written by the leader
 	PodStatuses  Family = "podstatus"   // *spec.ReportedStatus, written by the pod's agent
+	Probes       Family = "probes"      // *spec.ProbeRecord, written by the pod's agent
 	Nodes        Family = "nodes"       // *spec.Node, written by the user
 	NodeFacts    Family = "nodefacts"   // *spec.NodeInfo, written by the agent
 	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, written by the leader
@@ -98,11 +99,12 @@ func (k Key) ObjectName() spec.ObjectName {
 	return spec.ObjectName{Namespace: k.Namespace, Name: k.Name}
 }
 
-// PodKey, BindingKey, StopKey and StatusKey return the keys of a pod's records.
+// PodKey, BindingKey, StopKey, StatusKey and ProbesKey return the keys of a pod's records.
 func PodKey(n spec.ObjectName) Key     { return Key{Pods, n.Namespace, n.Name} }
 func BindingKey(n spec.ObjectName) Key { return Key{Bindings, n.Namespace, n.Name} }
 func StopKey(n spec.ObjectName) Key    { return Key{Stops, n.Namespace, n.Name} }
 func StatusKey(n spec.ObjectName) Key  { return Key{PodStatuses, n.Namespace, n.Name} }
+func ProbesKey(n spec.ObjectName) Key  { return Key{Probes, n.Namespace, n.Name} }
 
 // OldBindingKey returns the key of an old binding. An old binding is a binding that was replaced or deleted while the pod's
 // processes may still have been running. The record is kept until those processes have certainly exited.

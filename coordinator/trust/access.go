@@ -66,11 +66,11 @@ var methods = map[string]class{
 	"/muster.v1.ImageService/ImportImages": administer,
 	"/muster.v1.ImageService/RemoveImage":  administer,
 
-	"/muster.v1.ProbeService/ListProbes":       read,
-	"/muster.v1.ProbeService/WatchProbes":      read,
-	"/muster.v1.ProbeService/ListProbeResults": read,
-
-	"/muster.v1.ProbeService/WatchProbeResults": read,
+	"/muster.v1.ProbeService/ListProbes":         read,
+	"/muster.v1.ProbeService/WatchProbes":        read,
+	"/muster.v1.ProbeService/ListProbeResults":   read,
+	"/muster.v1.ProbeService/ListVerdictChanges": read,
+	"/muster.v1.ProbeService/WatchProbeResults":  read,
 
 	"/muster.v1.UsageService/ListPodUsages":   read,
 	"/muster.v1.UsageService/ListNodeUsages":  read,

@@ -549,7 +549,7 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 			WatchServices GetConfigMap ListConfigMaps WatchConfigMaps GetEndpoints ListEndpoints WatchEndpoints ExplainPod
 			ListDeploymentRevisions GetPodDisruptionBudget ListPodDisruptionBudgets WatchPodDisruptionBudgets GetNode ListNodes
 			WatchNodes ListImages GetEvent ListEvents WatchEvents ListProbes WatchProbes ListProbeResults WatchProbeResults
-			ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers`,
+			ListVerdictChanges ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers`,
 		write: `CreatePod UpdatePod DeletePod MovePod ExecPod EvictPod PortForwardPod CreateDeployment UpdateDeployment DeleteDeployment
 			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
 			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget

@@ -148,7 +148,7 @@ func (t *builder) explainWaiting(sc *spec.Container, w *spec.Waiting) {
 func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus) {
 	at := st.State.Running.StartedAt
 	t.step(Step{Time: at, Kind: Started, Container: sc.Name, Text: startedText(st.Restarts)})
-	results := t.resultsOf(sc, spec.Startup, st.ID)
+	results := t.resultsOrCause(sc, spec.Startup, st.ID)
 	if sc.Startup == nil || len(results) == 0 && sc.PostStart != nil {
 		t.conclude(Hook, at, "container "+sc.Name+" has not started: its postStart hook is still running")
 		t.step(Step{Kind: State, Container: sc.Name, Text: "the postStart hook is still running"})
@@ -156,8 +156,11 @@ func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus
 	}
 	t.conclude(Startup, at, "container "+sc.Name+" has not started: its startup probe has not succeeded yet")
 	t.addResults(sc, spec.Startup, st.ID)
-	t.step(Step{Kind: State, Container: sc.Name, Text: fmt.Sprintf("%s so far; the container is killed after %s",
-		count(consecutiveFailures(results), "failure"), thresholdText(sc.Startup))})
+	text := "the container is killed after " + thresholdText(sc.Startup)
+	if t.FromAgent {
+		text = count(consecutiveFailures(results), "failure") + " so far; " + text
+	}
+	t.step(Step{Kind: State, Container: sc.Name, Text: text})
 }
 
 func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
@@ -178,7 +181,7 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	}
 	if sc.Readiness != nil {
 		why = "its readiness probe fails"
-		results := t.resultsOf(sc, spec.Readiness, st.ID)
+		results := t.resultsOrCause(sc, spec.Readiness, st.ID)
 		if len(results) == 0 {
 			why = "its readiness probe has not run yet"
 		} else if consecutiveFailures(results) == 0 {
@@ -213,6 +216,14 @@ func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance st
 	})
 }
 
+// resultsOrCause is like resultsOf. If the agent is away, it returns the attempt that caused the probe's verdict, if there is one.
+func (t *builder) resultsOrCause(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
+	if p := t.probe(sc.Name, kind); !t.FromAgent && p != nil && p.Cause != nil {
+		return []spec.ProbeAttempt{{ID: p.ID, Attempt: *p.Cause}}
+	}
+	return t.resultsOf(sc, kind, instance)
+}
+
 func (t *builder) addResults(sc *spec.Container, kind spec.ProbeKind, instance string) {
 	for _, a := range t.resultsOf(sc, kind, instance) {
 		t.addAttempt(sc, a)
@@ -220,7 +231,8 @@ func (t *builder) addResults(sc *spec.Container, kind spec.ProbeKind, instance s
 }
 
 func (t *builder) addAttempt(sc *spec.Container, a spec.ProbeAttempt) {
-	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: attemptText(sc.Probe(a.ID.Kind), &a), Attempt: &a})
+	text := attemptText(a.ID.Kind.String()+" probe", sc.Probe(a.ID.Kind), &a.Attempt)
+	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: text, Attempt: &a})
 }
 
 // explainTermination sets the summary of the diagnosis to describe the termination e. It adds timeline steps for e and for
@@ -252,15 +264,7 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 		t.step(Step{Time: e.StartedAt, Kind: Started, Container: sc.Name, Text: startedText(e.Attempt)})
 	}
 	p := sc.Probe(e.Probe)
-	attempts := e.Attempts
-	if e.Probe == 0 && !t.FromAgent { // without data from the agent, show failed probes as a possible cause of the exit
-		for _, a := range t.resultsOf(sc, 0, "") {
-			if a.Start.Before(e.FinishedAt) && a.Result == spec.ResultFailure {
-				t.addAttempt(sc, a)
-			}
-		}
-	}
-	for _, a := range attempts {
+	for _, a := range e.Attempts {
 		t.addAttempt(sc, spec.ProbeAttempt{ID: spec.ProbeID{PodUID: t.Pod.UID, Container: sc.Name, Kind: e.Probe}, Attempt: a})
 	}
 	if !e.StopTime.IsZero() {

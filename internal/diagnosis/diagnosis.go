@@ -21,6 +21,8 @@ type Input struct {
 	Pod *spec.Pod
 	// Node is the node that the pod is bound to. It is empty if the pod is not bound.
 	Node string
+	// Epoch is the epoch of the pod's binding, or 0.
+	Epoch int64
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
 	// Refusal is the reason why the pod is not scheduled, or why it stays on a lost node.
@@ -31,7 +33,9 @@ type Input struct {
 	Moves []spec.Failover
 	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Histories contains the recent history of each container. It includes past terminations only if FromAgent is true.
+	// Changes lists the stored changes of the pod's verdicts, oldest first.
+	Changes []spec.VerdictChange
+	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
 	// FromAgent is true if the agent of the pod's node supplied Histories.
 	FromAgent bool
@@ -76,6 +80,7 @@ const (
 	Phase
 	State
 	Requested
+	Verdict
 )
 
 // Diagnosis explains the current state of a pod with a summary and a timeline.
@@ -102,7 +107,7 @@ type Step struct {
 	Kind      StepKind
 	Container string
 	Text      string
-	// Attempt is set only if the step describes a probe attempt.
+	// Attempt is set only if the step describes a probe attempt, or a verdict that has a cause.
 	Attempt *spec.ProbeAttempt
 	// Terminated is set only if the step describes a container's termination.
 	Terminated *spec.Terminated
@@ -117,6 +122,7 @@ type Step struct {
 func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
+	t.addChanges()
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("%d earlier steps are omitted", n-MaxSteps)
@@ -126,7 +132,8 @@ func Diagnose(f *Input) Diagnosis {
 
 func (t *builder) build() {
 	if !t.FromAgent && t.Node != "" {
-		t.note("the agent of node %s could not be queried: %s; showing the last state known to the coordinator", t.Node, t.AgentError)
+		t.note("the agent of node %s could not be queried: %s; showing the stored changes, because single probe attempts are not available",
+			t.Node, t.AgentError)
 	}
 	switch {
 	case t.Pod.Deleting():
@@ -141,6 +148,25 @@ func (t *builder) build() {
 	case t.explainProblem():
 	default:
 		t.explainHealthy()
+	}
+}
+
+// addChanges inserts the stored changes of verdicts into the timeline, where the agent's attempts can't show them: on the pod's
+// earlier nodes, and on its current node if the agent is away.
+func (t *builder) addChanges() {
+	for _, c := range t.Changes {
+		if t.FromAgent && c.Epoch == t.Epoch || t.Container != "" && c.Container != t.Container {
+			continue
+		}
+		step := Step{Time: c.Time, Kind: Verdict, Container: c.Container, Text: changeText(&c)}
+		if c.Cause != nil {
+			step.Attempt = &spec.ProbeAttempt{ID: spec.ProbeID{PodUID: t.Pod.UID, Container: c.Container, Kind: c.Kind}, Attempt: *c.Cause}
+		}
+		at := slices.IndexFunc(t.out.Steps, func(s Step) bool { return s.Time.IsZero() || s.Time.After(c.Time) })
+		if at < 0 {
+			at = len(t.out.Steps)
+		}
+		t.out.Steps = slices.Insert(t.out.Steps, at, step)
 	}
 }
 

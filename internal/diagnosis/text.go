@@ -13,8 +13,9 @@ import (
 // An attempt is shown as late if its start was delayed by at least notableLag, or by 5% of the probe's timeout.
 const notableLag = 20 * time.Millisecond
 
-func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
-	kind, output := a.ID.Kind.String(), strings.TrimSpace(a.Output)
+// attemptText describes an attempt in a sentence that begins with subject, such as "liveness probe". p may be nil.
+func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
+	output := strings.TrimSpace(a.Output)
 	if output != "" {
 		output = ": " + output
 	}
@@ -22,22 +23,34 @@ func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	text := ""
 	switch a.Outcome {
 	case spec.OutcomeInconclusive:
-		return fmt.Sprintf("%s probe got no response in %s, but the agent was %s late: the result did not count", kind,
+		return fmt.Sprintf("%s got no response in %s, but the agent was %s late: the result did not count", subject,
 			durationText(a.Duration), durationText(max(a.Lag, 0)))
 	case spec.OutcomeErrored:
-		return kind + " probe could not run" + output
+		return subject + " could not run" + output
 	case spec.OutcomeFailure:
-		text = kind + " probe failed" + output
+		text = subject + " failed" + output
 	case spec.OutcomeWarning:
-		text = kind + " probe succeeded with a warning" + output
+		text = subject + " succeeded with a warning" + output
 	default:
-		text = kind + " probe succeeded" + output
+		text = subject + " succeeded" + output
 	}
 	text += fmt.Sprintf(" (took %s", durationText(a.Duration))
 	if late {
 		text += fmt.Sprintf("; the agent was %s late", durationText(a.Lag))
 	}
 	return text + ")"
+}
+
+// changeText describes a change of a verdict, such as "readiness verdict on node n1: failure; probe failed: …".
+func changeText(c *spec.VerdictChange) string {
+	text := fmt.Sprintf("%s verdict on node %s: %s", c.Kind, c.Node, c.Verdict)
+	if c.Reason != "" && c.Reason != spec.ReasonThreshold {
+		text += " (" + string(c.Reason) + ")"
+	}
+	if c.Cause != nil {
+		text += "; " + attemptText("probe", nil, c.Cause)
+	}
+	return text
 }
 
 // consecutiveFailures counts the failures since the last success. It skips unknown results.

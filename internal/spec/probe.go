@@ -1,6 +1,9 @@
 package spec
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // ProbeKind distinguishes liveness, readiness and startup probes.
 type ProbeKind uint8
@@ -238,4 +241,59 @@ type ProbeState struct {
 	Last *Attempt
 	// ErroredReason explains why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string
+	// Reason and Cause explain the verdict, as in VerdictChange.
+	Reason VerdictReason
+	Cause  *Attempt
+}
+
+const (
+	// MaxVerdictChanges is the number of changes that are kept for each probe.
+	MaxVerdictChanges = 10
+	// MaxCauseOutput limits the stored output of an attempt, in bytes.
+	MaxCauseOutput = 256
+)
+
+// VerdictReason is the event that set a probe's verdict. The zero value means that the agent did not report it.
+type VerdictReason string
+
+// The values of VerdictReason.
+const (
+	ReasonThreshold        VerdictReason = "threshold"
+	ReasonContainerStarted VerdictReason = "container started"
+	ReasonContainerExited  VerdictReason = "container exited"
+	ReasonAgentRestarted   VerdictReason = "agent restarted"
+)
+
+// VerdictChange records how a probe got a verdict.
+type VerdictChange struct {
+	// Time is when the verdict was reached, according to the agent's clock.
+	Time      time.Time
+	Container string
+	Kind      ProbeKind
+	Verdict   Result
+	Reason    VerdictReason
+	// Cause is the attempt that reached the threshold. If another event set the verdict, Cause is a later attempt that confirmed it,
+	// or nil. See Attempt.AsCause.
+	Cause *Attempt
+	// Node and Epoch identify the binding under which the probe ran.
+	Node  string
+	Epoch int64
+}
+
+// ProbeRecord is the stored state of a pod's probes.
+type ProbeRecord struct {
+	UID string
+	// Changes has the last MaxVerdictChanges changes of each probe, oldest first. A probe's last change has its latest verdict.
+	Changes []VerdictChange
+}
+
+// AsCause returns a copy of the attempt in the form that is stored: without Instance, and with at most MaxCauseOutput bytes of
+// output. It returns nil if a is nil.
+func (a *Attempt) AsCause() *Attempt {
+	if a == nil {
+		return nil
+	}
+	cause := *a
+	cause.Instance, cause.Output = "", strings.Clone(strings.ToValidUTF8(a.Output[:min(len(a.Output), MaxCauseOutput)], ""))
+	return &cause
 }

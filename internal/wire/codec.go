@@ -41,6 +41,7 @@ func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromPro
 // internalRecords lists the record types that only muster itself writes. Users cannot create them.
 var internalRecords = []Record{
 	NewRecord("podstatus", ReportedStatusToProto, ReportedStatusFromProto),
+	NewRecord("probes", enc.probeRecord, parseWith(dec.probeRecord)),
 	NewRecord("bindings", enc.binding, parseWith(dec.binding)),
 	NewRecord("nodefacts", NodeInfoToProto, NodeInfoFromProto),
 	NewRecord("nodestatus", NodeStatusToProto, NodeStatusFromProto),

@@ -953,6 +953,20 @@ func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocket
 	}
 	return pSpecTCPAction
 }
+func (c *decoding) pMusterv1VerdictChangeToSpecVerdictChange(source *v1.VerdictChange, context *parser) spec.VerdictChange {
+	var specVerdictChange spec.VerdictChange
+	if source != nil {
+		specVerdictChange.Time = decodeTime(context, (*source).Time)
+		specVerdictChange.Container = (*source).Container
+		specVerdictChange.Kind = decodeProbeKind(context, (*source).Kind)
+		specVerdictChange.Verdict = decodeResult(context, (*source).Verdict)
+		specVerdictChange.Reason = decodeVerdictReason(context, (*source).Reason)
+		specVerdictChange.Cause = decodeOptionalAttempt(context, (*source).Cause)
+		specVerdictChange.Node = (*source).Node
+		specVerdictChange.Epoch = (*source).Epoch
+	}
+	return specVerdictChange
+}
 func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
 	var specMount spec.Mount
 	if source != nil {
@@ -1085,8 +1099,25 @@ func (c *decoding) probeChange(context *parser, source *v11.ProbeChange) spec.Pr
 		specProbeState.RunLength = (*source).RunLength
 		specProbeState.Last = decodeOptionalAttempt(context, (*source).Last)
 		specProbeState.ErroredReason = (*source).ErroredReason
+		specProbeState.Reason = decodeVerdictReason(context, (*source).Reason)
+		specProbeState.Cause = decodeOptionalAttempt(context, (*source).Cause)
 	}
 	return specProbeState
+}
+func (c *decoding) probeRecord(context *parser, source *v1.ProbeRecord) *spec.ProbeRecord {
+	var pSpecProbeRecord *spec.ProbeRecord
+	if source != nil {
+		var specProbeRecord spec.ProbeRecord
+		specProbeRecord.UID = (*source).Uid
+		if (*source).Changes != nil {
+			specProbeRecord.Changes = make([]spec.VerdictChange, len((*source).Changes))
+			for i := 0; i < len((*source).Changes); i++ {
+				specProbeRecord.Changes[i] = c.pMusterv1VerdictChangeToSpecVerdictChange((*source).Changes[i], context)
+			}
+		}
+		pSpecProbeRecord = &specProbeRecord
+	}
+	return pSpecProbeRecord
 }
 func (c *decoding) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
 	var pSpecReportedStatus *spec.ReportedStatus
@@ -1979,6 +2010,21 @@ func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	musterv1ProbeAttempt.Output = source.Attempt.Output
 	return &musterv1ProbeAttempt
 }
+func (c *encoding) probeRecord(source *spec.ProbeRecord) *v1.ProbeRecord {
+	var pMusterv1ProbeRecord *v1.ProbeRecord
+	if source != nil {
+		var musterv1ProbeRecord v1.ProbeRecord
+		musterv1ProbeRecord.Uid = (*source).UID
+		if (*source).Changes != nil {
+			musterv1ProbeRecord.Changes = make([]*v1.VerdictChange, len((*source).Changes))
+			for i := 0; i < len((*source).Changes); i++ {
+				musterv1ProbeRecord.Changes[i] = c.verdictChange((*source).Changes[i])
+			}
+		}
+		pMusterv1ProbeRecord = &musterv1ProbeRecord
+	}
+	return pMusterv1ProbeRecord
+}
 func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
 	var pMusterv1HeldStatus *v1.HeldStatus
 	if source != nil {
@@ -2384,6 +2430,18 @@ func (c *encoding) toleration(source spec.Toleration) *v1.Toleration {
 	musterv1Toleration.Effect = encodeTaintEffect(source.Effect)
 	musterv1Toleration.TolerationSeconds = source.Seconds
 	return &musterv1Toleration
+}
+func (c *encoding) verdictChange(source spec.VerdictChange) *v1.VerdictChange {
+	var musterv1VerdictChange v1.VerdictChange
+	musterv1VerdictChange.Time = encodeTime(source.Time)
+	musterv1VerdictChange.Container = source.Container
+	musterv1VerdictChange.Kind = encodeProbeKind(source.Kind)
+	musterv1VerdictChange.Verdict = encodeResult(source.Verdict)
+	musterv1VerdictChange.Reason = encodeVerdictReason(source.Reason)
+	musterv1VerdictChange.Cause = optionalAttempt(source.Cause)
+	musterv1VerdictChange.Node = source.Node
+	musterv1VerdictChange.Epoch = source.Epoch
+	return &musterv1VerdictChange
 }
 func (c *encoding) waiting(source *spec.Waiting) *v1.ContainerWaiting {
 	var pMusterv1ContainerWaiting *v1.ContainerWaiting

@@ -136,6 +136,7 @@ type decoder interface {
 	attempt(p *parser, pb *musterv1.ProbeAttempt) spec.Attempt
 	// goverter:ignore ID Pod Handler Period
 	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
+	probeRecord(p *parser, pb *musterv1.ProbeRecord) *spec.ProbeRecord
 	// goverter:map Ends Terminations
 	// goverter:ignore Results
 	containerHistory(p *parser, pb *agentv1.ContainerEvidence) *spec.ContainerHistory

@@ -22,7 +22,7 @@ var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 	diagnosis.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, diagnosis.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
 	diagnosis.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
 	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.State: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
-	diagnosis.Requested: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
+	diagnosis.Requested: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED, diagnosis.Verdict: musterv1.StoryStepKind_STORY_STEP_KIND_VERDICT,
 }
 
 // DiagnosisToProto converts the diagnosis of a pod.

@@ -145,6 +145,9 @@ type encoder interface {
 	// goverter:map Attempt.CPU Cpu | unsetIfNegative
 	// goverter:map Attempt.Lag Lag | unsetIfNegative
 	probeAttempt(spec.ProbeAttempt) *musterv1.ProbeAttempt
+	probeRecord(*spec.ProbeRecord) *musterv1.ProbeRecord
+	// goverter:map Cause | optionalAttempt
+	verdictChange(spec.VerdictChange) *musterv1.VerdictChange
 	// goverter:map Terminations Ends
 	containerHistory(*spec.ContainerHistory) *agentv1.ContainerEvidence
 	// goverter:ignore Results
@@ -211,6 +214,14 @@ func deleteGrace(m spec.Meta) *durationpb.Duration {
 		return nil
 	}
 	return durationpb.New(m.DeleteGrace)
+}
+
+// optionalAttempt converts an attempt whose probe is named by the enclosing message.
+func optionalAttempt(a *spec.Attempt) *musterv1.ProbeAttempt {
+	if a == nil {
+		return nil
+	}
+	return ProbeAttemptToProto(spec.ProbeID{}, a)
 }
 
 func encodeTime(t time.Time) *timestamppb.Timestamp {

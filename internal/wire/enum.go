@@ -23,6 +23,8 @@ var (
 	encodeResult, decodeResult       = enum[musterv1.ProbeResult](required, spec.ResultUnknown, spec.ResultSuccess, spec.ResultFailure)
 	encodeOutcome, decodeOutcome     = enum[musterv1.ProbeOutcome](required,
 		spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeFailure, spec.OutcomeErrored, spec.OutcomeInconclusive)
+	encodeVerdictReason, decodeVerdictReason = enum[musterv1.VerdictChange_Reason](optional,
+		spec.ReasonThreshold, spec.ReasonContainerStarted, spec.ReasonContainerExited, spec.ReasonAgentRestarted)
 
 	encodeRestartPolicy, decodeRestartPolicy = enum[musterv1.RestartPolicy](optional,
 		spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever)

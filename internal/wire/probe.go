@@ -24,6 +24,7 @@ func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 		Pod:       &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.ID.PodUID},
 		Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind), Handler: s.Handler, Verdict: encodeResult(s.Verdict),
 		Since: encodeTime(s.Since), RunLength: s.RunLength, Period: durationpb.New(s.Period), ErroredReason: s.ErroredReason,
+		Cause: optionalAttempt(s.Cause),
 	}
 	if s.Last != nil {
 		pb.Last = ProbeAttemptToProto(s.ID, s.Last)
@@ -34,6 +35,11 @@ func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 // ProbeAttemptToProto converts one attempt of a probe.
 func ProbeAttemptToProto(id spec.ProbeID, a *spec.Attempt) *musterv1.ProbeAttempt {
 	return enc.probeAttempt(spec.ProbeAttempt{ID: id, Attempt: *a})
+}
+
+// VerdictChangeToProto converts one change of a probe's verdict.
+func VerdictChangeToProto(c *spec.VerdictChange) *musterv1.VerdictChange {
+	return enc.verdictChange(*c)
 }
 
 // HandleAttempt is a probe attempt together with the probe's handle. A handle is a number that identifies a probe within an
@@ -105,11 +111,10 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 		c := &r.Changes[i]
 		change := &agentv1.ProbeChange{
 			Handle: c.Handle, Verdict: encodeResult(c.State.Verdict), Since: encodeTime(c.State.Since), RunLength: c.State.RunLength,
-			ErroredReason: c.State.ErroredReason,
+			ErroredReason: c.State.ErroredReason, Reason: encodeVerdictReason(c.State.Reason), Cause: optionalAttempt(c.State.Cause),
+			Last: optionalAttempt(c.State.Last),
 		}
 		if c.State.Last != nil {
-			change.Last = ProbeAttemptToProto(c.State.ID, c.State.Last)
-			change.Last.Container, change.Last.Kind = "", 0 // the receiver looks these up by c.Handle
 			change.Last.Time = encodeTime(c.State.Last.Start.Truncate(time.Microsecond))
 		}
 		pb.Changes = append(pb.Changes, change)

@@ -42,6 +42,7 @@ var records = map[string]func(*rapid.T) any{
 	"bindings":   func(t *rapid.T) any { return spectest.Draw[spec.Binding](t) },
 	"stops":      func(t *rapid.T) any { return spectest.Draw[spec.Stop](t) },
 	"podstatus":  func(t *rapid.T) any { return spectest.Draw[spec.ReportedStatus](t) },
+	"probes":     func(t *rapid.T) any { return spectest.Draw[spec.ProbeRecord](t) },
 	"nodes":      func(t *rapid.T) any { return spectest.Draw[spec.Node](t) },
 	"nodefacts":  func(t *rapid.T) any { return spectest.Draw[spec.NodeInfo](t) },
 	"nodestatus": func(t *rapid.T) any { return spectest.Draw[spec.NodeStatus](t) },

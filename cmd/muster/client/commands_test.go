@@ -169,7 +169,7 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	}
 	probe := list["items"].([]any)[0].(map[string]any)
 	for _, key := range []string{
-		"pod", "container", "kind", "handler", "verdict", "since", "run_length", "last", "period_ms", "errored_reason",
+		"pod", "container", "kind", "handler", "verdict", "since", "run_length", "last", "period_ms", "errored_reason", "stale", "cause",
 	} {
 		if _, ok := probe[key]; !ok {
 			t.Errorf("a probe has no %s: %v", key, probe)

@@ -128,7 +128,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	for _, k := range probesOf(c) {
 		lines := []string{probeText(k.probe)}
 		if st := probes[c.GetName()+"/"+strings.ToLower(k.name)]; st != nil {
-			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", probeResult(st.GetVerdict()), display.Age(st.GetSince()), probeLast(st)))
+			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", probeVerdict(st), display.Age(st.GetSince()), probeLast(st)))
 		}
 		d.line(2, k.name, lines...)
 	}

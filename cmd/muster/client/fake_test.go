@@ -47,18 +47,20 @@ type fake struct {
 	musterv1.UnimplementedClusterServiceServer
 	musterv1.UnimplementedUsageServiceServer
 
-	mu          sync.Mutex
-	revision    int64
-	pods        map[string]*musterv1.Pod
-	deployments map[string]*musterv1.Deployment
-	nodes       []*musterv1.Node
-	services    []*musterv1.Service
-	events      []*musterv1.Event
-	probes      []*musterv1.ProbeState
-	results     []*musterv1.ProbeAttempt
-	failovers   []*musterv1.Failover
-	revisions   []*musterv1.DeploymentRevision
-	budgets     map[string]*musterv1.PodDisruptionBudget
+	mu             sync.Mutex
+	revision       int64
+	pods           map[string]*musterv1.Pod
+	deployments    map[string]*musterv1.Deployment
+	nodes          []*musterv1.Node
+	services       []*musterv1.Service
+	events         []*musterv1.Event
+	probes         []*musterv1.ProbeState
+	results        []*musterv1.ProbeAttempt
+	resultsErr     error
+	verdictChanges []*musterv1.VerdictChange
+	failovers      []*musterv1.Failover
+	revisions      []*musterv1.DeploymentRevision
+	budgets        map[string]*musterv1.PodDisruptionBudget
 	// evict, if set, may reject an eviction. An accepted eviction deletes or moves the pod after deleteAfter.
 	evict func(*musterv1.Pod) error
 	// leaving is the set of pods whose eviction is in progress.
@@ -818,7 +820,11 @@ func (f *fake) WatchProbeResults(
 func (f *fake) ListProbeResults(context.Context, *musterv1.ListProbeResultsRequest) (*musterv1.ListProbeResultsResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return &musterv1.ListProbeResultsResponse{Results: f.results}, nil
+	return &musterv1.ListProbeResultsResponse{Results: f.results}, f.resultsErr
+}
+
+func (f *fake) ListVerdictChanges(context.Context, *musterv1.ListVerdictChangesRequest) (*musterv1.ListVerdictChangesResponse, error) {
+	return &musterv1.ListVerdictChangesResponse{Changes: f.verdictChanges, Epoch: 2}, nil
 }
 
 func (f *fake) ListFailovers(context.Context, *musterv1.ListFailoversRequest) (*musterv1.ListFailoversResponse, error) {

@@ -78,6 +78,8 @@ type probeJSON struct {
 	Handler       string       `json:"handler"`
 	Verdict       string       `json:"verdict"`
 	Since         *string      `json:"since"`
+	Stale         bool         `json:"stale"`
+	Cause         *causeJSON   `json:"cause"`
 	RunLength     int32        `json:"run_length"`
 	Last          *attemptJSON `json:"last"`
 	PeriodMS      *float64     `json:"period_ms"`
@@ -90,6 +92,40 @@ func probeValue(p *musterv1.ProbeState) probeJSON {
 		Node: p.GetNode(), Container: p.GetContainer(), Kind: probeKindName(p.GetKind()), Handler: p.GetHandler(),
 		Verdict: probeResult(p.GetVerdict()), Since: timeText(p.GetSince()), RunLength: p.GetRunLength(),
 		Last: attemptValue(p.GetLast()), PeriodMS: millis(p.GetPeriod()), ErroredReason: p.GetErroredReason(),
+		Stale: p.GetStale(), Cause: causeValue(p.GetCause()),
+	}
+}
+
+// causeJSON is the attempt that caused a verdict.
+type causeJSON struct {
+	Time       *string  `json:"time"`
+	Outcome    string   `json:"outcome"`
+	DurationUS *float64 `json:"duration_us"`
+	Output     string   `json:"output"`
+}
+
+func causeValue(a *musterv1.ProbeAttempt) *causeJSON {
+	if a == nil {
+		return nil
+	}
+	return &causeJSON{timeText(a.GetTime()), probeOutcome(a.GetOutcome()), micros(a.GetDuration()), a.GetOutput()}
+}
+
+// changeJSON is a line of "probe history -o json" that describes a change of a verdict.
+type changeJSON struct {
+	Time      *string    `json:"time"`
+	Node      string     `json:"node"`
+	Container string     `json:"container"`
+	Kind      string     `json:"kind"`
+	Verdict   string     `json:"verdict"`
+	Reason    string     `json:"reason"`
+	Cause     *causeJSON `json:"cause"`
+}
+
+func changeValue(c *musterv1.VerdictChange) changeJSON {
+	return changeJSON{
+		timeText(c.GetTime()), c.GetNode(), c.GetContainer(), probeKindName(c.GetKind()), probeResult(c.GetVerdict()),
+		display.EnumWord(c.GetReason().String(), "REASON_"), causeValue(c.GetCause()),
 	}
 }
 

@@ -3,19 +3,28 @@ package client
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 func probeCommand(o *options) *cobra.Command {
-	req, kindWord := &musterv1.ListProbeResultsRequest{}, ""
-	history := &cobra.Command{
-		Use: "history POD", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts of a pod",
-		Example: "  muster probe history web\n  muster probe history web -c main --kind liveness -o json",
+	return cli.Parent("probe", "Inspect, test and lint probes",
+		probeHistoryCommand(o), probeTailCommand(o), probeRunCommand(o), probeLintCommand(o))
+}
+
+func probeHistoryCommand(o *options) *cobra.Command {
+	req, kindWord, onlyChanges := &musterv1.ListProbeResultsRequest{}, "", false
+	cmd := &cobra.Command{
+		Use: "history POD", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod",
+		Long: `Show the recent probe attempts, which the pod's agent keeps. If the pod has moved, first show how its verdicts changed on its
+earlier nodes. If the agent is away, show the last 10 changes of each verdict, which the coordinator stores.`,
+		Example: "  muster probe history web\n  muster probe history web --changes\n  muster probe history web -c main --kind liveness -o json",
 		PreRunE: func(*cobra.Command, []string) (err error) {
 			if req.Limit < 0 || req.Limit > 10000 {
 				return cli.Usagef("--limit %d: want 0 (the default of 100) to 10000", req.Limit)
@@ -25,21 +34,61 @@ func probeCommand(o *options) *cobra.Command {
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Pod = o.namespace, name
-			r, err := c.probes.ListProbeResults(ctx, req)
-			if err != nil {
-				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
-			}
-			if o.output == "json" {
-				return attemptLines(o.env.Stdout, o.output)(r.GetResults())
-			}
-			return table(o.env.Stdout, attemptHeader, each(r.GetResults(), attemptCells))
+			return objectRef{podKind, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
-	probeFilterFlags(history, &req.Container, &kindWord)
-	history.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
-	o.objectFlags(history, completePod(o))
-	o.outputFlag(history, "table", "json")
-	return cli.Parent("probe", "Inspect, test and lint probes", history, probeTailCommand(o), probeRunCommand(o), probeLintCommand(o))
+	probeFilterFlags(cmd, &req.Container, &kindWord)
+	cmd.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
+	cmd.Flags().BoolVar(&onlyChanges, "changes", false, "show the stored changes of the verdicts instead of attempts")
+	o.objectFlags(cmd, completePod(o))
+	o.outputFlag(cmd, "table", "json")
+	return cmd
+}
+
+// probeHistory prints the attempts from the pod's agent, and the stored changes that these attempts can't show.
+func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.ListProbeResultsRequest, onlyChanges bool) error {
+	stored, err := c.probes.ListVerdictChanges(ctx,
+		&musterv1.ListVerdictChangesRequest{Namespace: req.GetNamespace(), Pod: req.GetPod(), Container: req.GetContainer(), Kind: req.GetKind()})
+	if err != nil {
+		return err
+	}
+	if onlyChanges {
+		return printChanges(o, stored.GetChanges())
+	}
+	r, err := c.probes.ListProbeResults(ctx, req)
+	if reason.Of(err) == reason.NodeUnreachable {
+		fmt.Fprintf(o.env.Stderr, "note: single attempts are not available (%v); showing the stored changes\n", err)
+		return printChanges(o, stored.GetChanges())
+	}
+	if err != nil {
+		return err
+	}
+	earlier := slices.DeleteFunc(stored.GetChanges(), func(c *musterv1.VerdictChange) bool { return c.GetEpoch() == stored.GetEpoch() })
+	if len(earlier) > 0 {
+		if err := printChanges(o, earlier); err != nil {
+			return err
+		}
+	}
+	if o.output == "json" {
+		return attemptLines(o.env.Stdout, o.output)(r.GetResults())
+	}
+	if len(earlier) > 0 {
+		fmt.Fprintln(o.env.Stdout)
+	}
+	return table(o.env.Stdout, attemptHeader, each(r.GetResults(), attemptCells))
+}
+
+// printChanges prints changes of verdicts as a table, or as one JSON object per line.
+func printChanges(o *options, changes []*musterv1.VerdictChange) error {
+	if o.output == "json" {
+		return jsonLines(o.env.Stdout, each(changes, changeValue))
+	}
+	header := []string{"TIME", "NODE", "CONTAINER", "KIND", "VERDICT", "REASON", "CAUSE"}
+	return table(o.env.Stdout, header, each(changes, func(c *musterv1.VerdictChange) []string {
+		v := changeValue(c)
+		at := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000")
+		return []string{at, v.Node, v.Container, v.Kind, v.Verdict, v.Reason, attemptSummary(c.GetCause())}
+	}))
 }
 
 var attemptHeader = []string{"TIME", "CONTAINER", "KIND", "OUTCOME", "RESULT", "DURATION", "CPU", "LAG", "OUTPUT"}

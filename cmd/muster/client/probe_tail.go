@@ -58,16 +58,7 @@ var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
 // header on its first call.
 func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) error {
 	if format == "json" {
-		enc := json.NewEncoder(out)
-		enc.SetEscapeHTML(false)
-		return func(attempts []*musterv1.ProbeAttempt) error {
-			for _, a := range attempts {
-				if err := enc.Encode(attemptValue(a)); err != nil {
-					return err
-				}
-			}
-			return nil
-		}
+		return func(attempts []*musterv1.ProbeAttempt) error { return jsonLines(out, each(attempts, attemptValue)) }
 	}
 	header := [][]string{attemptHeader}
 	return func(attempts []*musterv1.ProbeAttempt) error {
@@ -75,4 +66,16 @@ func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) e
 		header = nil
 		return err
 	}
+}
+
+// jsonLines prints each value as one line of JSON.
+func jsonLines[T any](out io.Writer, values []T) error {
+	enc := json.NewEncoder(out)
+	enc.SetEscapeHTML(false)
+	for _, v := range values {
+		if err := enc.Encode(v); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -66,19 +66,35 @@ func probeItem(p *musterv1.ProbeState) item {
 	return item{
 		namespace: p.GetPod().GetNamespace(), name: p.GetPod().GetName(), uid: p.GetPod().GetUid(),
 		cells: []string{
-			p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), probeResult(p.GetVerdict()),
+			p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), probeVerdict(p),
 			display.Age(p.GetSince()), fmt.Sprint(p.GetRunLength()), p.GetPeriod().AsDuration().String(), display.OrNone(p.GetNode()), probeLast(p),
 		},
 		value: func() any { return probeValue(p) },
 	}
 }
 
-// probeLast summarizes the last attempt of a probe.
+// probeVerdict returns a probe's verdict, such as "failure" or "failure,stale".
+func probeVerdict(p *musterv1.ProbeState) string {
+	if p.GetStale() {
+		return probeResult(p.GetVerdict()) + ",stale"
+	}
+	return probeResult(p.GetVerdict())
+}
+
+// probeLast summarizes the last attempt of a probe. Most attempts arrive without output, so it adds that of the verdict's cause.
 func probeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
 		return "errored: " + oneLine(p.GetErroredReason())
 	}
-	a := p.GetLast()
+	text, last, cause := attemptSummary(p.GetLast()), p.GetLast(), p.GetCause()
+	if last.GetOutput() == "" && cause.GetOutput() != "" && p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+		text += "; cause: " + oneLine(cause.GetOutput())
+	}
+	return text
+}
+
+// attemptSummary returns an attempt's outcome and duration, and its output unless it succeeded. a may be nil.
+func attemptSummary(a *musterv1.ProbeAttempt) string {
 	if a == nil {
 		return "<none>"
 	}

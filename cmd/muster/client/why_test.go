@@ -112,9 +112,11 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 		{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: spec.Readiness}, Since: before(19 * time.Second), Verdict: spec.ResultFailure},
 	}
 
-	lost := diagnosisInput(spec.ContainerHistory{
-		Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)},
-	})
+	lost := diagnosisInput(spec.ContainerHistory{})
+	lost.Changes = []spec.VerdictChange{{
+		Time: before(69 * time.Second), Container: "main", Kind: spec.Readiness, Verdict: spec.ResultFailure, Reason: spec.ReasonThreshold,
+		Cause: new(storyAttempt(spec.Readiness, 70*time.Second, spec.OutcomeFailure, "no database", 0).Attempt), Node: "node-1",
+	}}
 	lost.FromAgent, lost.AgentError = false, "there is no session with it"
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
 

@@ -62,7 +62,7 @@ func fleetCommand(o *options) *cobra.Command {
 		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
 		Long: `Measure a coordinator with a large fleet. Setup and figures are those of "muster loadtest ingest". The phases are:
 
-  1. Steady state, which must not write to the store.
+  1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
   3. A Deployment rolls out. Then 1% of the nodes are lost, and their pods are rescheduled after the leases expire.
   4. The coordinator is killed and restarted. Counted from the kill, every agent must renew within the lease TTL,

@@ -381,21 +381,24 @@ const (
 	StoryStepKind_STORY_STEP_KIND_STANDING StoryStepKind = 8
 	// An action was requested, such as deleting the pod.
 	StoryStepKind_STORY_STEP_KIND_ASKED StoryStepKind = 9
+	// The verdict of a probe changed.
+	StoryStepKind_STORY_STEP_KIND_VERDICT StoryStepKind = 10
 )
 
 // Enum value maps for StoryStepKind.
 var (
 	StoryStepKind_name = map[int32]string{
-		0: "STORY_STEP_KIND_UNSPECIFIED",
-		1: "STORY_STEP_KIND_STARTED",
-		2: "STORY_STEP_KIND_ATTEMPT",
-		3: "STORY_STEP_KIND_KILL",
-		4: "STORY_STEP_KIND_ENDED",
-		5: "STORY_STEP_KIND_OUTPUT",
-		6: "STORY_STEP_KIND_BACKOFF",
-		7: "STORY_STEP_KIND_PHASE",
-		8: "STORY_STEP_KIND_STANDING",
-		9: "STORY_STEP_KIND_ASKED",
+		0:  "STORY_STEP_KIND_UNSPECIFIED",
+		1:  "STORY_STEP_KIND_STARTED",
+		2:  "STORY_STEP_KIND_ATTEMPT",
+		3:  "STORY_STEP_KIND_KILL",
+		4:  "STORY_STEP_KIND_ENDED",
+		5:  "STORY_STEP_KIND_OUTPUT",
+		6:  "STORY_STEP_KIND_BACKOFF",
+		7:  "STORY_STEP_KIND_PHASE",
+		8:  "STORY_STEP_KIND_STANDING",
+		9:  "STORY_STEP_KIND_ASKED",
+		10: "STORY_STEP_KIND_VERDICT",
 	}
 	StoryStepKind_value = map[string]int32{
 		"STORY_STEP_KIND_UNSPECIFIED": 0,
@@ -408,6 +411,7 @@ var (
 		"STORY_STEP_KIND_PHASE":       7,
 		"STORY_STEP_KIND_STANDING":    8,
 		"STORY_STEP_KIND_ASKED":       9,
+		"STORY_STEP_KIND_VERDICT":     10,
 	}
 )
 
@@ -5635,7 +5639,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x12STORY_KIND_UNREADY\x10\v\x12\x13\n" +
 	"\x0fSTORY_KIND_NODE\x10\f\x12\x17\n" +
 	"\x13STORY_KIND_DELETING\x10\r\x12\x17\n" +
-	"\x13STORY_KIND_FINISHED\x10\x0e*\xac\x02\n" +
+	"\x13STORY_KIND_FINISHED\x10\x0e*\xc9\x02\n" +
 	"\rStoryStepKind\x12\x1f\n" +
 	"\x1bSTORY_STEP_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17STORY_STEP_KIND_STARTED\x10\x01\x12\x1b\n" +
@@ -5646,7 +5650,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x17STORY_STEP_KIND_BACKOFF\x10\x06\x12\x19\n" +
 	"\x15STORY_STEP_KIND_PHASE\x10\a\x12\x1c\n" +
 	"\x18STORY_STEP_KIND_STANDING\x10\b\x12\x19\n" +
-	"\x15STORY_STEP_KIND_ASKED\x10\t2\xf8\x06\n" +
+	"\x15STORY_STEP_KIND_ASKED\x10\t\x12\x1b\n" +
+	"\x17STORY_STEP_KIND_VERDICT\x10\n" +
+	"2\xf8\x06\n" +
 	"\n" +
 	"PodService\x12=\n" +
 	"\x06GetPod\x12\x18.muster.v1.GetPodRequest\x1a\x19.muster.v1.GetPodResponse\x12C\n" +

@@ -203,6 +203,67 @@ func (ProbeResult) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
 }
 
+// Reason is the event that set the verdict.
+type VerdictChange_Reason int32
+
+const (
+	// The agent did not report a reason.
+	VerdictChange_REASON_UNSPECIFIED VerdictChange_Reason = 0
+	// The attempts reached the success or failure threshold.
+	VerdictChange_REASON_THRESHOLD VerdictChange_Reason = 1
+	// A container instance started. Liveness begins as success, readiness as failure, and startup as unknown.
+	VerdictChange_REASON_CONTAINER_STARTED VerdictChange_Reason = 2
+	// The container exited, which counts as a failure.
+	VerdictChange_REASON_CONTAINER_EXITED VerdictChange_Reason = 3
+	// The agent restarted. The verdict is unknown until the attempts reach a threshold again.
+	VerdictChange_REASON_AGENT_RESTARTED VerdictChange_Reason = 4
+)
+
+// Enum value maps for VerdictChange_Reason.
+var (
+	VerdictChange_Reason_name = map[int32]string{
+		0: "REASON_UNSPECIFIED",
+		1: "REASON_THRESHOLD",
+		2: "REASON_CONTAINER_STARTED",
+		3: "REASON_CONTAINER_EXITED",
+		4: "REASON_AGENT_RESTARTED",
+	}
+	VerdictChange_Reason_value = map[string]int32{
+		"REASON_UNSPECIFIED":       0,
+		"REASON_THRESHOLD":         1,
+		"REASON_CONTAINER_STARTED": 2,
+		"REASON_CONTAINER_EXITED":  3,
+		"REASON_AGENT_RESTARTED":   4,
+	}
+)
+
+func (x VerdictChange_Reason) Enum() *VerdictChange_Reason {
+	p := new(VerdictChange_Reason)
+	*p = x
+	return p
+}
+
+func (x VerdictChange_Reason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VerdictChange_Reason) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[3].Descriptor()
+}
+
+func (VerdictChange_Reason) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[3]
+}
+
+func (x VerdictChange_Reason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VerdictChange_Reason.Descriptor instead.
+func (VerdictChange_Reason) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8, 0}
+}
+
 // Probe is a periodic health check of a container.
 type Probe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -793,17 +854,26 @@ type ProbeState struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The probe's verdict after applying its thresholds.
 	Verdict ProbeResult `protobuf:"varint,6,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
-	// When the verdict was reached.
+	// When the verdict was reached, by the agent's clock. It is unset until the container has started on this node.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
 	// The number of consecutive attempts with the same result. It is reset to 0 when a startup probe finishes or a
-	// liveness probe kills the container.
+	// liveness probe kills the container. It is not stored, so it is 0 from a coordinator's start until the agent reports.
 	RunLength int32 `protobuf:"varint,8,opt,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
-	// The latest attempt. It is unset if there has been none.
+	// The latest attempt that the coordinator knows. It is unset if there has been none. Agents send an attempt's output
+	// only with a change, so the output is usually empty: use the field "cause".
 	Last *ProbeAttempt `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// The probe's period.
 	Period *durationpb.Duration `protobuf:"bytes,10,opt,name=period,proto3" json:"period,omitempty"`
 	// Why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string `protobuf:"bytes,11,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
+	// True if the verdict may be out of date, because the node is not connected or not Ready. The other fields then
+	// contain the last known state.
+	Stale bool `protobuf:"varint,12,opt,name=stale,proto3" json:"stale,omitempty"`
+	// The attempt that caused the verdict, as in VerdictChange.cause.
+	Cause *ProbeAttempt `protobuf:"bytes,13,opt,name=cause,proto3" json:"cause,omitempty"`
+	// Up to 8 recent attempts, oldest first, if ListProbesRequest.include_recent is set. Most have no output. They are not
+	// stored, so the list is empty after a coordinator's start.
+	Recent        []*ProbeAttempt `protobuf:"bytes,14,rep,name=recent,proto3" json:"recent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -915,6 +985,138 @@ func (x *ProbeState) GetErroredReason() string {
 	return ""
 }
 
+func (x *ProbeState) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+func (x *ProbeState) GetCause() *ProbeAttempt {
+	if x != nil {
+		return x.Cause
+	}
+	return nil
+}
+
+func (x *ProbeState) GetRecent() []*ProbeAttempt {
+	if x != nil {
+		return x.Recent
+	}
+	return nil
+}
+
+// VerdictChange records how a probe got a verdict.
+type VerdictChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the verdict was reached, by the agent's clock.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// The container's name.
+	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
+	// The kind of probe.
+	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
+	// The new verdict.
+	Verdict ProbeResult `protobuf:"varint,4,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
+	// The event that set the verdict.
+	Reason VerdictChange_Reason `protobuf:"varint,5,opt,name=reason,proto3,enum=muster.v1.VerdictChange_Reason" json:"reason,omitempty"`
+	// The attempt that reached the threshold, with at most 256 bytes of its output and without container, kind and instance.
+	// If another event set the verdict, this is an attempt that confirmed it later: the first one, and then the one that
+	// reached the threshold. An errored attempt counts as a first one. The field is unset if there is no such attempt.
+	Cause *ProbeAttempt `protobuf:"bytes,6,opt,name=cause,proto3" json:"cause,omitempty"`
+	// The node that ran the probe.
+	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
+	// The pod's epoch on that node.
+	Epoch         int64 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerdictChange) Reset() {
+	*x = VerdictChange{}
+	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerdictChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerdictChange) ProtoMessage() {}
+
+func (x *VerdictChange) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerdictChange.ProtoReflect.Descriptor instead.
+func (*VerdictChange) Descriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *VerdictChange) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *VerdictChange) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *VerdictChange) GetKind() ProbeKind {
+	if x != nil {
+		return x.Kind
+	}
+	return ProbeKind_PROBE_KIND_UNSPECIFIED
+}
+
+func (x *VerdictChange) GetVerdict() ProbeResult {
+	if x != nil {
+		return x.Verdict
+	}
+	return ProbeResult_PROBE_RESULT_UNSPECIFIED
+}
+
+func (x *VerdictChange) GetReason() VerdictChange_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return VerdictChange_REASON_UNSPECIFIED
+}
+
+func (x *VerdictChange) GetCause() *ProbeAttempt {
+	if x != nil {
+		return x.Cause
+	}
+	return nil
+}
+
+func (x *VerdictChange) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *VerdictChange) GetEpoch() int64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // ProbeAttempt records a single execution of a probe.
 type ProbeAttempt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -944,7 +1146,7 @@ type ProbeAttempt struct {
 
 func (x *ProbeAttempt) Reset() {
 	*x = ProbeAttempt{}
-	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	mi := &file_muster_v1_probe_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1158,7 @@ func (x *ProbeAttempt) String() string {
 func (*ProbeAttempt) ProtoMessage() {}
 
 func (x *ProbeAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	mi := &file_muster_v1_probe_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1171,7 @@ func (x *ProbeAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAttempt.ProtoReflect.Descriptor instead.
 func (*ProbeAttempt) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProbeAttempt) GetTime() *timestamppb.Timestamp {
@@ -1065,7 +1267,7 @@ type ProbeFilter struct {
 
 func (x *ProbeFilter) Reset() {
 	*x = ProbeFilter{}
-	mi := &file_muster_v1_probe_proto_msgTypes[9]
+	mi := &file_muster_v1_probe_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1279,7 @@ func (x *ProbeFilter) String() string {
 func (*ProbeFilter) ProtoMessage() {}
 
 func (x *ProbeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[9]
+	mi := &file_muster_v1_probe_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1292,7 @@ func (x *ProbeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeFilter.ProtoReflect.Descriptor instead.
 func (*ProbeFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProbeFilter) GetNamespace() string {
@@ -1150,14 +1352,16 @@ type ListProbesRequest struct {
 	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
-	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// If true, each probe contains its recent attempts.
+	IncludeRecent bool `protobuf:"varint,4,opt,name=include_recent,json=includeRecent,proto3" json:"include_recent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListProbesRequest) Reset() {
 	*x = ListProbesRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[10]
+	mi := &file_muster_v1_probe_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1373,7 @@ func (x *ListProbesRequest) String() string {
 func (*ListProbesRequest) ProtoMessage() {}
 
 func (x *ListProbesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[10]
+	mi := &file_muster_v1_probe_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1386,7 @@ func (x *ListProbesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbesRequest.ProtoReflect.Descriptor instead.
 func (*ListProbesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListProbesRequest) GetFilter() *ProbeFilter {
@@ -1206,6 +1410,13 @@ func (x *ListProbesRequest) GetPageToken() string {
 	return ""
 }
 
+func (x *ListProbesRequest) GetIncludeRecent() bool {
+	if x != nil {
+		return x.IncludeRecent
+	}
+	return false
+}
+
 // ListProbesResponse is the response of ListProbes.
 type ListProbesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1219,7 +1430,7 @@ type ListProbesResponse struct {
 
 func (x *ListProbesResponse) Reset() {
 	*x = ListProbesResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[11]
+	mi := &file_muster_v1_probe_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1442,7 @@ func (x *ListProbesResponse) String() string {
 func (*ListProbesResponse) ProtoMessage() {}
 
 func (x *ListProbesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[11]
+	mi := &file_muster_v1_probe_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1455,7 @@ func (x *ListProbesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbesResponse.ProtoReflect.Descriptor instead.
 func (*ListProbesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListProbesResponse) GetProbes() []*ProbeState {
@@ -1272,7 +1483,7 @@ type WatchProbesRequest struct {
 
 func (x *WatchProbesRequest) Reset() {
 	*x = WatchProbesRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[12]
+	mi := &file_muster_v1_probe_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1495,7 @@ func (x *WatchProbesRequest) String() string {
 func (*WatchProbesRequest) ProtoMessage() {}
 
 func (x *WatchProbesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[12]
+	mi := &file_muster_v1_probe_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1508,7 @@ func (x *WatchProbesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbesRequest.ProtoReflect.Descriptor instead.
 func (*WatchProbesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WatchProbesRequest) GetFilter() *ProbeFilter {
@@ -1320,7 +1531,7 @@ type WatchProbesResponse struct {
 
 func (x *WatchProbesResponse) Reset() {
 	*x = WatchProbesResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[13]
+	mi := &file_muster_v1_probe_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +1543,7 @@ func (x *WatchProbesResponse) String() string {
 func (*WatchProbesResponse) ProtoMessage() {}
 
 func (x *WatchProbesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[13]
+	mi := &file_muster_v1_probe_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +1556,7 @@ func (x *WatchProbesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbesResponse.ProtoReflect.Descriptor instead.
 func (*WatchProbesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchProbesResponse) GetType() ChangeType {
@@ -1360,6 +1571,134 @@ func (x *WatchProbesResponse) GetProbe() *ProbeState {
 		return x.Probe
 	}
 	return nil
+}
+
+// ListVerdictChangesRequest is the request of ListVerdictChanges.
+type ListVerdictChangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. If it is empty, the namespace "default" is used.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The pod's name. Required.
+	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
+	// If set, selects only this container.
+	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
+	// If set, selects only probes of this kind.
+	Kind          ProbeKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVerdictChangesRequest) Reset() {
+	*x = ListVerdictChangesRequest{}
+	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVerdictChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVerdictChangesRequest) ProtoMessage() {}
+
+func (x *ListVerdictChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVerdictChangesRequest.ProtoReflect.Descriptor instead.
+func (*ListVerdictChangesRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ListVerdictChangesRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListVerdictChangesRequest) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *ListVerdictChangesRequest) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *ListVerdictChangesRequest) GetKind() ProbeKind {
+	if x != nil {
+		return x.Kind
+	}
+	return ProbeKind_PROBE_KIND_UNSPECIFIED
+}
+
+// ListVerdictChangesResponse is the response of ListVerdictChanges.
+type ListVerdictChangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The changes, oldest first. There are at most 1,000.
+	Changes []*VerdictChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The pod's current epoch, or 0 if it has no node. A change with another epoch happened before the pod's last move.
+	Epoch         int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVerdictChangesResponse) Reset() {
+	*x = ListVerdictChangesResponse{}
+	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVerdictChangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVerdictChangesResponse) ProtoMessage() {}
+
+func (x *ListVerdictChangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVerdictChangesResponse.ProtoReflect.Descriptor instead.
+func (*ListVerdictChangesResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ListVerdictChangesResponse) GetChanges() []*VerdictChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ListVerdictChangesResponse) GetEpoch() int64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // ListProbeResultsRequest is the request of ListProbeResults.
@@ -1381,7 +1720,7 @@ type ListProbeResultsRequest struct {
 
 func (x *ListProbeResultsRequest) Reset() {
 	*x = ListProbeResultsRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[14]
+	mi := &file_muster_v1_probe_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1393,7 +1732,7 @@ func (x *ListProbeResultsRequest) String() string {
 func (*ListProbeResultsRequest) ProtoMessage() {}
 
 func (x *ListProbeResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[14]
+	mi := &file_muster_v1_probe_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1406,7 +1745,7 @@ func (x *ListProbeResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbeResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListProbeResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListProbeResultsRequest) GetNamespace() string {
@@ -1461,7 +1800,7 @@ type WatchProbeResultsRequest struct {
 
 func (x *WatchProbeResultsRequest) Reset() {
 	*x = WatchProbeResultsRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	mi := &file_muster_v1_probe_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1812,7 @@ func (x *WatchProbeResultsRequest) String() string {
 func (*WatchProbeResultsRequest) ProtoMessage() {}
 
 func (x *WatchProbeResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	mi := &file_muster_v1_probe_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1825,7 @@ func (x *WatchProbeResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbeResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchProbeResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WatchProbeResultsRequest) GetNamespace() string {
@@ -1533,7 +1872,7 @@ type WatchProbeResultsResponse struct {
 
 func (x *WatchProbeResultsResponse) Reset() {
 	*x = WatchProbeResultsResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	mi := &file_muster_v1_probe_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1884,7 @@ func (x *WatchProbeResultsResponse) String() string {
 func (*WatchProbeResultsResponse) ProtoMessage() {}
 
 func (x *WatchProbeResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	mi := &file_muster_v1_probe_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1897,7 @@ func (x *WatchProbeResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbeResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchProbeResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WatchProbeResultsResponse) GetResults() []*ProbeAttempt {
@@ -1593,7 +1932,7 @@ type ListProbeResultsResponse struct {
 
 func (x *ListProbeResultsResponse) Reset() {
 	*x = ListProbeResultsResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[17]
+	mi := &file_muster_v1_probe_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1944,7 @@ func (x *ListProbeResultsResponse) String() string {
 func (*ListProbeResultsResponse) ProtoMessage() {}
 
 func (x *ListProbeResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[17]
+	mi := &file_muster_v1_probe_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1957,7 @@ func (x *ListProbeResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbeResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListProbeResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListProbeResultsResponse) GetResults() []*ProbeAttempt {
@@ -1672,7 +2011,7 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\rPortReference\x12\x18\n" +
 	"\x06number\x18\x01 \x01(\x05H\x00R\x06number\x12\x14\n" +
 	"\x04name\x18\x02 \x01(\tH\x00R\x04nameB\x06\n" +
-	"\x04port\"\xba\x03\n" +
+	"\x04port\"\xb0\x04\n" +
 	"\n" +
 	"ProbeState\x12,\n" +
 	"\x03pod\x18\x01 \x01(\v2\x1a.muster.v1.ObjectReferenceR\x03pod\x12\x1c\n" +
@@ -1687,7 +2026,25 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x04last\x18\t \x01(\v2\x17.muster.v1.ProbeAttemptR\x04last\x121\n" +
 	"\x06period\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x06period\x12%\n" +
-	"\x0eerrored_reason\x18\v \x01(\tR\rerroredReason\"\xae\x03\n" +
+	"\x0eerrored_reason\x18\v \x01(\tR\rerroredReason\x12\x14\n" +
+	"\x05stale\x18\f \x01(\bR\x05stale\x12-\n" +
+	"\x05cause\x18\r \x01(\v2\x17.muster.v1.ProbeAttemptR\x05cause\x12/\n" +
+	"\x06recent\x18\x0e \x03(\v2\x17.muster.v1.ProbeAttemptR\x06recent\"\xdb\x03\n" +
+	"\rVerdictChange\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1c\n" +
+	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x120\n" +
+	"\averdict\x18\x04 \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\x127\n" +
+	"\x06reason\x18\x05 \x01(\x0e2\x1f.muster.v1.VerdictChange.ReasonR\x06reason\x12-\n" +
+	"\x05cause\x18\x06 \x01(\v2\x17.muster.v1.ProbeAttemptR\x05cause\x12\x12\n" +
+	"\x04node\x18\a \x01(\tR\x04node\x12\x14\n" +
+	"\x05epoch\x18\b \x01(\x03R\x05epoch\"\x8d\x01\n" +
+	"\x06Reason\x12\x16\n" +
+	"\x12REASON_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10REASON_THRESHOLD\x10\x01\x12\x1c\n" +
+	"\x18REASON_CONTAINER_STARTED\x10\x02\x12\x1b\n" +
+	"\x17REASON_CONTAINER_EXITED\x10\x03\x12\x1a\n" +
+	"\x16REASON_AGENT_RESTARTED\x10\x04\"\xae\x03\n" +
 	"\fProbeAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
@@ -1707,12 +2064,13 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x1c\n" +
 	"\tcontainer\x18\x05 \x01(\tR\tcontainer\x12(\n" +
 	"\x04kind\x18\x06 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x120\n" +
-	"\averdict\x18\a \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\"\x7f\n" +
+	"\averdict\x18\a \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\"\xa6\x01\n" +
 	"\x11ListProbesRequest\x12.\n" +
 	"\x06filter\x18\x01 \x01(\v2\x16.muster.v1.ProbeFilterR\x06filter\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x03 \x01(\tR\tpageToken\"k\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\x12%\n" +
+	"\x0einclude_recent\x18\x04 \x01(\bR\rincludeRecent\"k\n" +
 	"\x12ListProbesResponse\x12-\n" +
 	"\x06probes\x18\x01 \x03(\v2\x15.muster.v1.ProbeStateR\x06probes\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"D\n" +
@@ -1720,7 +2078,15 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x06filter\x18\x01 \x01(\v2\x16.muster.v1.ProbeFilterR\x06filter\"m\n" +
 	"\x13WatchProbesResponse\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.muster.v1.ChangeTypeR\x04type\x12+\n" +
-	"\x05probe\x18\x02 \x01(\v2\x15.muster.v1.ProbeStateR\x05probe\"\xa7\x01\n" +
+	"\x05probe\x18\x02 \x01(\v2\x15.muster.v1.ProbeStateR\x05probe\"\x93\x01\n" +
+	"\x19ListVerdictChangesRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
+	"\x03pod\x18\x02 \x01(\tR\x03pod\x12\x1c\n" +
+	"\tcontainer\x18\x03 \x01(\tR\tcontainer\x12(\n" +
+	"\x04kind\x18\x04 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"f\n" +
+	"\x1aListVerdictChangesResponse\x122\n" +
+	"\achanges\x18\x01 \x03(\v2\x18.muster.v1.VerdictChangeR\achanges\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"\xa7\x01\n" +
 	"\x17ListProbeResultsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03pod\x18\x02 \x01(\tR\x03pod\x12\x1c\n" +
@@ -1754,11 +2120,12 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x18PROBE_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PROBE_RESULT_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14PROBE_RESULT_SUCCESS\x10\x02\x12\x18\n" +
-	"\x14PROBE_RESULT_FAILURE\x10\x032\xe8\x02\n" +
+	"\x14PROBE_RESULT_FAILURE\x10\x032\xcb\x03\n" +
 	"\fProbeService\x12I\n" +
 	"\n" +
 	"ListProbes\x12\x1c.muster.v1.ListProbesRequest\x1a\x1d.muster.v1.ListProbesResponse\x12N\n" +
-	"\vWatchProbes\x12\x1d.muster.v1.WatchProbesRequest\x1a\x1e.muster.v1.WatchProbesResponse0\x01\x12[\n" +
+	"\vWatchProbes\x12\x1d.muster.v1.WatchProbesRequest\x1a\x1e.muster.v1.WatchProbesResponse0\x01\x12a\n" +
+	"\x12ListVerdictChanges\x12$.muster.v1.ListVerdictChangesRequest\x1a%.muster.v1.ListVerdictChangesResponse\x12[\n" +
 	"\x10ListProbeResults\x12\".muster.v1.ListProbeResultsRequest\x1a#.muster.v1.ListProbeResultsResponse\x12`\n" +
 	"\x11WatchProbeResults\x12#.muster.v1.WatchProbeResultsRequest\x1a$.muster.v1.WatchProbeResultsResponse0\x01B3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
@@ -1774,84 +2141,99 @@ func file_muster_v1_probe_proto_rawDescGZIP() []byte {
 	return file_muster_v1_probe_proto_rawDescData
 }
 
-var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_muster_v1_probe_proto_goTypes = []any{
-	(ProbeKind)(0),                    // 0: muster.v1.ProbeKind
-	(ProbeOutcome)(0),                 // 1: muster.v1.ProbeOutcome
-	(ProbeResult)(0),                  // 2: muster.v1.ProbeResult
-	(*Probe)(nil),                     // 3: muster.v1.Probe
-	(*ExecAction)(nil),                // 4: muster.v1.ExecAction
-	(*HttpGetAction)(nil),             // 5: muster.v1.HttpGetAction
-	(*HttpHeader)(nil),                // 6: muster.v1.HttpHeader
-	(*TcpSocketAction)(nil),           // 7: muster.v1.TcpSocketAction
-	(*GrpcAction)(nil),                // 8: muster.v1.GrpcAction
-	(*PortReference)(nil),             // 9: muster.v1.PortReference
-	(*ProbeState)(nil),                // 10: muster.v1.ProbeState
-	(*ProbeAttempt)(nil),              // 11: muster.v1.ProbeAttempt
-	(*ProbeFilter)(nil),               // 12: muster.v1.ProbeFilter
-	(*ListProbesRequest)(nil),         // 13: muster.v1.ListProbesRequest
-	(*ListProbesResponse)(nil),        // 14: muster.v1.ListProbesResponse
-	(*WatchProbesRequest)(nil),        // 15: muster.v1.WatchProbesRequest
-	(*WatchProbesResponse)(nil),       // 16: muster.v1.WatchProbesResponse
-	(*ListProbeResultsRequest)(nil),   // 17: muster.v1.ListProbeResultsRequest
-	(*WatchProbeResultsRequest)(nil),  // 18: muster.v1.WatchProbeResultsRequest
-	(*WatchProbeResultsResponse)(nil), // 19: muster.v1.WatchProbeResultsResponse
-	(*ListProbeResultsResponse)(nil),  // 20: muster.v1.ListProbeResultsResponse
-	(*durationpb.Duration)(nil),       // 21: google.protobuf.Duration
-	(*ObjectReference)(nil),           // 22: muster.v1.ObjectReference
-	(*timestamppb.Timestamp)(nil),     // 23: google.protobuf.Timestamp
-	(ChangeType)(0),                   // 24: muster.v1.ChangeType
+	(ProbeKind)(0),                     // 0: muster.v1.ProbeKind
+	(ProbeOutcome)(0),                  // 1: muster.v1.ProbeOutcome
+	(ProbeResult)(0),                   // 2: muster.v1.ProbeResult
+	(VerdictChange_Reason)(0),          // 3: muster.v1.VerdictChange.Reason
+	(*Probe)(nil),                      // 4: muster.v1.Probe
+	(*ExecAction)(nil),                 // 5: muster.v1.ExecAction
+	(*HttpGetAction)(nil),              // 6: muster.v1.HttpGetAction
+	(*HttpHeader)(nil),                 // 7: muster.v1.HttpHeader
+	(*TcpSocketAction)(nil),            // 8: muster.v1.TcpSocketAction
+	(*GrpcAction)(nil),                 // 9: muster.v1.GrpcAction
+	(*PortReference)(nil),              // 10: muster.v1.PortReference
+	(*ProbeState)(nil),                 // 11: muster.v1.ProbeState
+	(*VerdictChange)(nil),              // 12: muster.v1.VerdictChange
+	(*ProbeAttempt)(nil),               // 13: muster.v1.ProbeAttempt
+	(*ProbeFilter)(nil),                // 14: muster.v1.ProbeFilter
+	(*ListProbesRequest)(nil),          // 15: muster.v1.ListProbesRequest
+	(*ListProbesResponse)(nil),         // 16: muster.v1.ListProbesResponse
+	(*WatchProbesRequest)(nil),         // 17: muster.v1.WatchProbesRequest
+	(*WatchProbesResponse)(nil),        // 18: muster.v1.WatchProbesResponse
+	(*ListVerdictChangesRequest)(nil),  // 19: muster.v1.ListVerdictChangesRequest
+	(*ListVerdictChangesResponse)(nil), // 20: muster.v1.ListVerdictChangesResponse
+	(*ListProbeResultsRequest)(nil),    // 21: muster.v1.ListProbeResultsRequest
+	(*WatchProbeResultsRequest)(nil),   // 22: muster.v1.WatchProbeResultsRequest
+	(*WatchProbeResultsResponse)(nil),  // 23: muster.v1.WatchProbeResultsResponse
+	(*ListProbeResultsResponse)(nil),   // 24: muster.v1.ListProbeResultsResponse
+	(*durationpb.Duration)(nil),        // 25: google.protobuf.Duration
+	(*ObjectReference)(nil),            // 26: muster.v1.ObjectReference
+	(*timestamppb.Timestamp)(nil),      // 27: google.protobuf.Timestamp
+	(ChangeType)(0),                    // 28: muster.v1.ChangeType
 }
 var file_muster_v1_probe_proto_depIdxs = []int32{
-	4,  // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
-	5,  // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
-	7,  // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
-	8,  // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
-	21, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	21, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
-	21, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	21, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
-	9,  // 8: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
-	6,  // 9: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
-	9,  // 10: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
-	22, // 11: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
+	5,  // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
+	6,  // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
+	8,  // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
+	9,  // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
+	25, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	25, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
+	25, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	25, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
+	10, // 8: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
+	7,  // 9: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
+	10, // 10: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
+	26, // 11: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
 	0,  // 12: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
 	2,  // 13: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
-	23, // 14: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
-	11, // 15: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
-	21, // 16: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
-	23, // 17: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
-	0,  // 18: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
-	1,  // 19: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	2,  // 20: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
-	21, // 21: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
-	21, // 22: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
-	21, // 23: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
-	0,  // 24: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
-	2,  // 25: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
-	12, // 26: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	10, // 27: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
-	12, // 28: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	24, // 29: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
-	10, // 30: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
-	0,  // 31: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	0,  // 32: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	11, // 33: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	11, // 34: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	13, // 35: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
-	15, // 36: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
-	17, // 37: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
-	18, // 38: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
-	14, // 39: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
-	16, // 40: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
-	20, // 41: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
-	19, // 42: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
-	39, // [39:43] is the sub-list for method output_type
-	35, // [35:39] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	27, // 14: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
+	13, // 15: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
+	25, // 16: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
+	13, // 17: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
+	13, // 18: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
+	27, // 19: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
+	0,  // 20: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
+	2,  // 21: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
+	3,  // 22: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	13, // 23: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
+	27, // 24: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
+	0,  // 25: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
+	1,  // 26: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	2,  // 27: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
+	25, // 28: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
+	25, // 29: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
+	25, // 30: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
+	0,  // 31: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
+	2,  // 32: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
+	14, // 33: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	11, // 34: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
+	14, // 35: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	28, // 36: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
+	11, // 37: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
+	0,  // 38: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
+	12, // 39: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
+	0,  // 40: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	0,  // 41: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	13, // 42: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	13, // 43: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	15, // 44: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
+	17, // 45: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
+	19, // 46: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
+	21, // 47: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
+	22, // 48: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
+	16, // 49: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
+	18, // 50: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
+	20, // 51: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
+	24, // 52: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
+	23, // 53: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
+	49, // [49:54] is the sub-list for method output_type
+	44, // [44:49] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_probe_proto_init() }
@@ -1875,8 +2257,8 @@ func file_muster_v1_probe_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_probe_proto_rawDesc), len(file_muster_v1_probe_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   18,
+			NumEnums:      4,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

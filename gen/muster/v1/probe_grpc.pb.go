@@ -19,10 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ProbeService_ListProbes_FullMethodName        = "/muster.v1.ProbeService/ListProbes"
-	ProbeService_WatchProbes_FullMethodName       = "/muster.v1.ProbeService/WatchProbes"
-	ProbeService_ListProbeResults_FullMethodName  = "/muster.v1.ProbeService/ListProbeResults"
-	ProbeService_WatchProbeResults_FullMethodName = "/muster.v1.ProbeService/WatchProbeResults"
+	ProbeService_ListProbes_FullMethodName         = "/muster.v1.ProbeService/ListProbes"
+	ProbeService_WatchProbes_FullMethodName        = "/muster.v1.ProbeService/WatchProbes"
+	ProbeService_ListVerdictChanges_FullMethodName = "/muster.v1.ProbeService/ListVerdictChanges"
+	ProbeService_ListProbeResults_FullMethodName   = "/muster.v1.ProbeService/ListProbeResults"
+	ProbeService_WatchProbeResults_FullMethodName  = "/muster.v1.ProbeService/WatchProbeResults"
 )
 
 // ProbeServiceClient is the client API for ProbeService service.
@@ -31,13 +32,16 @@ const (
 //
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceClient interface {
-	// Lists the state of every matching probe.
+	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. If the client falls behind,
-	// several changes of a probe may be merged.
+	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
+	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
 	WatchProbes(ctx context.Context, in *WatchProbesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbesResponse], error)
-	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
-	// agent is not connected.
+	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier nodes. The changes are
+	// stored until the pod is deleted, so this call needs no agent. Fails with NotFound if the pod does not exist.
+	ListVerdictChanges(ctx context.Context, in *ListVerdictChangesRequest, opts ...grpc.CallOption) (*ListVerdictChangesResponse, error)
+	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE) if the agent is not
+	// connected or does not respond within 5s.
 	ListProbeResults(ctx context.Context, in *ListProbeResultsRequest, opts ...grpc.CallOption) (*ListProbeResultsResponse, error)
 	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
 	// the agent is not connected or disconnects.
@@ -81,6 +85,16 @@ func (c *probeServiceClient) WatchProbes(ctx context.Context, in *WatchProbesReq
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ProbeService_WatchProbesClient = grpc.ServerStreamingClient[WatchProbesResponse]
 
+func (c *probeServiceClient) ListVerdictChanges(ctx context.Context, in *ListVerdictChangesRequest, opts ...grpc.CallOption) (*ListVerdictChangesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListVerdictChangesResponse)
+	err := c.cc.Invoke(ctx, ProbeService_ListVerdictChanges_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *probeServiceClient) ListProbeResults(ctx context.Context, in *ListProbeResultsRequest, opts ...grpc.CallOption) (*ListProbeResultsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListProbeResultsResponse)
@@ -116,13 +130,16 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 //
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceServer interface {
-	// Lists the state of every matching probe.
+	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each change of a verdict. If the client falls behind,
-	// several changes of a probe may be merged.
+	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
+	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
 	WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error
-	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
-	// agent is not connected.
+	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier nodes. The changes are
+	// stored until the pod is deleted, so this call needs no agent. Fails with NotFound if the pod does not exist.
+	ListVerdictChanges(context.Context, *ListVerdictChangesRequest) (*ListVerdictChangesResponse, error)
+	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE) if the agent is not
+	// connected or does not respond within 5s.
 	ListProbeResults(context.Context, *ListProbeResultsRequest) (*ListProbeResultsResponse, error)
 	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
 	// the agent is not connected or disconnects.
@@ -142,6 +159,9 @@ func (UnimplementedProbeServiceServer) ListProbes(context.Context, *ListProbesRe
 }
 func (UnimplementedProbeServiceServer) WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchProbes not implemented")
+}
+func (UnimplementedProbeServiceServer) ListVerdictChanges(context.Context, *ListVerdictChangesRequest) (*ListVerdictChangesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListVerdictChanges not implemented")
 }
 func (UnimplementedProbeServiceServer) ListProbeResults(context.Context, *ListProbeResultsRequest) (*ListProbeResultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListProbeResults not implemented")
@@ -199,6 +219,24 @@ func _ProbeService_WatchProbes_Handler(srv interface{}, stream grpc.ServerStream
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ProbeService_WatchProbesServer = grpc.ServerStreamingServer[WatchProbesResponse]
 
+func _ProbeService_ListVerdictChanges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListVerdictChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ProbeServiceServer).ListVerdictChanges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ProbeService_ListVerdictChanges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ProbeServiceServer).ListVerdictChanges(ctx, req.(*ListVerdictChangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ProbeService_ListProbeResults_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListProbeResultsRequest)
 	if err := dec(in); err != nil {
@@ -238,6 +276,10 @@ var ProbeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListProbes",
 			Handler:    _ProbeService_ListProbes_Handler,
+		},
+		{
+			MethodName: "ListVerdictChanges",
+			Handler:    _ProbeService_ListVerdictChanges_Handler,
 		},
 		{
 			MethodName: "ListProbeResults",

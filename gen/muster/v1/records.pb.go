@@ -242,6 +242,61 @@ func (x *HeldStatus) GetStatus() *PodStatus {
 	return nil
 }
 
+// ProbeRecord is the stored state of a pod's probes. Its key is /muster/v1/probes/NAMESPACE/POD.
+type ProbeRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's UID.
+	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The last 10 changes of each probe, oldest first. The last change of a probe has its latest verdict.
+	Changes       []*VerdictChange `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProbeRecord) Reset() {
+	*x = ProbeRecord{}
+	mi := &file_muster_v1_records_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProbeRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProbeRecord) ProtoMessage() {}
+
+func (x *ProbeRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_records_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProbeRecord.ProtoReflect.Descriptor instead.
+func (*ProbeRecord) Descriptor() ([]byte, []int) {
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ProbeRecord) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *ProbeRecord) GetChanges() []*VerdictChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
 // Leadership is the record that identifies the current leader.
 type Leadership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -253,7 +308,7 @@ type Leadership struct {
 
 func (x *Leadership) Reset() {
 	*x = Leadership{}
-	mi := &file_muster_v1_records_proto_msgTypes[3]
+	mi := &file_muster_v1_records_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -265,7 +320,7 @@ func (x *Leadership) String() string {
 func (*Leadership) ProtoMessage() {}
 
 func (x *Leadership) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_records_proto_msgTypes[3]
+	mi := &file_muster_v1_records_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -278,7 +333,7 @@ func (x *Leadership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leadership.ProtoReflect.Descriptor instead.
 func (*Leadership) Descriptor() ([]byte, []int) {
-	return file_muster_v1_records_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Leadership) GetOwner() string {
@@ -299,7 +354,7 @@ type NodeNetwork struct {
 
 func (x *NodeNetwork) Reset() {
 	*x = NodeNetwork{}
-	mi := &file_muster_v1_records_proto_msgTypes[4]
+	mi := &file_muster_v1_records_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -311,7 +366,7 @@ func (x *NodeNetwork) String() string {
 func (*NodeNetwork) ProtoMessage() {}
 
 func (x *NodeNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_records_proto_msgTypes[4]
+	mi := &file_muster_v1_records_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -324,7 +379,7 @@ func (x *NodeNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeNetwork.ProtoReflect.Descriptor instead.
 func (*NodeNetwork) Descriptor() ([]byte, []int) {
-	return file_muster_v1_records_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NodeNetwork) GetPodCidr() string {
@@ -345,7 +400,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_muster_v1_records_proto_msgTypes[5]
+	mi := &file_muster_v1_records_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -357,7 +412,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_records_proto_msgTypes[5]
+	mi := &file_muster_v1_records_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -370,7 +425,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_muster_v1_records_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Blob) GetData() []byte {
@@ -411,7 +466,7 @@ type Failover struct {
 
 func (x *Failover) Reset() {
 	*x = Failover{}
-	mi := &file_muster_v1_records_proto_msgTypes[6]
+	mi := &file_muster_v1_records_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +478,7 @@ func (x *Failover) String() string {
 func (*Failover) ProtoMessage() {}
 
 func (x *Failover) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_records_proto_msgTypes[6]
+	mi := &file_muster_v1_records_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +491,7 @@ func (x *Failover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failover.ProtoReflect.Descriptor instead.
 func (*Failover) Descriptor() ([]byte, []int) {
-	return file_muster_v1_records_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Failover) GetId() string {
@@ -540,7 +595,7 @@ type FailoverPhases struct {
 
 func (x *FailoverPhases) Reset() {
 	*x = FailoverPhases{}
-	mi := &file_muster_v1_records_proto_msgTypes[7]
+	mi := &file_muster_v1_records_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +607,7 @@ func (x *FailoverPhases) String() string {
 func (*FailoverPhases) ProtoMessage() {}
 
 func (x *FailoverPhases) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_records_proto_msgTypes[7]
+	mi := &file_muster_v1_records_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +620,7 @@ func (x *FailoverPhases) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverPhases.ProtoReflect.Descriptor instead.
 func (*FailoverPhases) Descriptor() ([]byte, []int) {
-	return file_muster_v1_records_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FailoverPhases) GetDetect() *durationpb.Duration {
@@ -621,7 +676,7 @@ var File_muster_v1_records_proto protoreflect.FileDescriptor
 
 const file_muster_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13muster/v1/pod.proto\"\xa7\x01\n" +
+	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xa7\x01\n" +
 	"\aBinding\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
@@ -637,7 +692,10 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
 	"\astopped\x18\x03 \x01(\bR\astopped\x12,\n" +
-	"\x06status\x18\x04 \x01(\v2\x14.muster.v1.PodStatusR\x06status\"\"\n" +
+	"\x06status\x18\x04 \x01(\v2\x14.muster.v1.PodStatusR\x06status\"S\n" +
+	"\vProbeRecord\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x122\n" +
+	"\achanges\x18\x02 \x03(\v2\x18.muster.v1.VerdictChangeR\achanges\"\"\n" +
 	"\n" +
 	"Leadership\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\"(\n" +
@@ -679,39 +737,42 @@ func file_muster_v1_records_proto_rawDescGZIP() []byte {
 	return file_muster_v1_records_proto_rawDescData
 }
 
-var file_muster_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_muster_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_muster_v1_records_proto_goTypes = []any{
 	(*Binding)(nil),               // 0: muster.v1.Binding
 	(*Stop)(nil),                  // 1: muster.v1.Stop
 	(*HeldStatus)(nil),            // 2: muster.v1.HeldStatus
-	(*Leadership)(nil),            // 3: muster.v1.Leadership
-	(*NodeNetwork)(nil),           // 4: muster.v1.NodeNetwork
-	(*Blob)(nil),                  // 5: muster.v1.Blob
-	(*Failover)(nil),              // 6: muster.v1.Failover
-	(*FailoverPhases)(nil),        // 7: muster.v1.FailoverPhases
-	(FailoverClass)(0),            // 8: muster.v1.FailoverClass
-	(*PodStatus)(nil),             // 9: muster.v1.PodStatus
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(*ProbeRecord)(nil),           // 3: muster.v1.ProbeRecord
+	(*Leadership)(nil),            // 4: muster.v1.Leadership
+	(*NodeNetwork)(nil),           // 5: muster.v1.NodeNetwork
+	(*Blob)(nil),                  // 6: muster.v1.Blob
+	(*Failover)(nil),              // 7: muster.v1.Failover
+	(*FailoverPhases)(nil),        // 8: muster.v1.FailoverPhases
+	(FailoverClass)(0),            // 9: muster.v1.FailoverClass
+	(*PodStatus)(nil),             // 10: muster.v1.PodStatus
+	(*VerdictChange)(nil),         // 11: muster.v1.VerdictChange
+	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
 }
 var file_muster_v1_records_proto_depIdxs = []int32{
-	8,  // 0: muster.v1.Binding.class:type_name -> muster.v1.FailoverClass
-	9,  // 1: muster.v1.HeldStatus.status:type_name -> muster.v1.PodStatus
-	8,  // 2: muster.v1.Failover.class:type_name -> muster.v1.FailoverClass
-	10, // 3: muster.v1.Failover.time:type_name -> google.protobuf.Timestamp
-	7,  // 4: muster.v1.Failover.phases:type_name -> muster.v1.FailoverPhases
-	11, // 5: muster.v1.FailoverPhases.detect:type_name -> google.protobuf.Duration
-	11, // 6: muster.v1.FailoverPhases.confirm:type_name -> google.protobuf.Duration
-	11, // 7: muster.v1.FailoverPhases.fence:type_name -> google.protobuf.Duration
-	11, // 8: muster.v1.FailoverPhases.place:type_name -> google.protobuf.Duration
-	11, // 9: muster.v1.FailoverPhases.deliver:type_name -> google.protobuf.Duration
-	11, // 10: muster.v1.FailoverPhases.start:type_name -> google.protobuf.Duration
-	11, // 11: muster.v1.FailoverPhases.ready:type_name -> google.protobuf.Duration
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	9,  // 0: muster.v1.Binding.class:type_name -> muster.v1.FailoverClass
+	10, // 1: muster.v1.HeldStatus.status:type_name -> muster.v1.PodStatus
+	11, // 2: muster.v1.ProbeRecord.changes:type_name -> muster.v1.VerdictChange
+	9,  // 3: muster.v1.Failover.class:type_name -> muster.v1.FailoverClass
+	12, // 4: muster.v1.Failover.time:type_name -> google.protobuf.Timestamp
+	8,  // 5: muster.v1.Failover.phases:type_name -> muster.v1.FailoverPhases
+	13, // 6: muster.v1.FailoverPhases.detect:type_name -> google.protobuf.Duration
+	13, // 7: muster.v1.FailoverPhases.confirm:type_name -> google.protobuf.Duration
+	13, // 8: muster.v1.FailoverPhases.fence:type_name -> google.protobuf.Duration
+	13, // 9: muster.v1.FailoverPhases.place:type_name -> google.protobuf.Duration
+	13, // 10: muster.v1.FailoverPhases.deliver:type_name -> google.protobuf.Duration
+	13, // 11: muster.v1.FailoverPhases.start:type_name -> google.protobuf.Duration
+	13, // 12: muster.v1.FailoverPhases.ready:type_name -> google.protobuf.Duration
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_records_proto_init() }
@@ -720,13 +781,14 @@ func file_muster_v1_records_proto_init() {
 		return
 	}
 	file_muster_v1_pod_proto_init()
+	file_muster_v1_probe_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_records_proto_rawDesc), len(file_muster_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -28,6 +28,7 @@ func init() {
 	allow(spec.Liveness, spec.Readiness, spec.Startup)
 	allow(spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeFailure, spec.OutcomeErrored, spec.OutcomeInconclusive)
 	allow(spec.ResultUnknown, spec.ResultSuccess, spec.ResultFailure)
+	allow(spec.ReasonThreshold, spec.ReasonContainerStarted, spec.ReasonContainerExited, spec.ReasonAgentRestarted)
 	allow(spec.VerdictReady, spec.VerdictUnreachable, spec.VerdictAgentDown, spec.VerdictLost)
 	allow(spec.LeaseOpen, spec.LeaseSealing, spec.LeaseSealed)
 	allow(spec.NoSchedule, spec.PreferNoSchedule, spec.NoExecute)

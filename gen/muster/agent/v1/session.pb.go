@@ -783,7 +783,8 @@ type ResultBatch struct {
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
 	// How late the attempt started, in microseconds, plus 1. The value 0 means "not measured".
 	LagUs []uint32 `protobuf:"varint,7,rep,packed,name=lag_us,json=lagUs,proto3" json:"lag_us,omitempty"`
-	// The verdicts that have changed. At the start of a session, all verdicts are sent.
+	// The changes of verdicts, in chronological order for each probe. At the start of a session, all verdicts are sent
+	// before the first StatusBatch.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The number of results that were dropped while the agent had no session.
 	Dropped       uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
@@ -899,6 +900,10 @@ type ProbeChange struct {
 	Last *v1.ProbeAttempt `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"`
 	// Why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string `protobuf:"bytes,6,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
+	// The event that set the verdict.
+	Reason v1.VerdictChange_Reason `protobuf:"varint,7,opt,name=reason,proto3,enum=muster.v1.VerdictChange_Reason" json:"reason,omitempty"`
+	// The attempt that caused the verdict, as in muster.v1.VerdictChange.
+	Cause         *v1.ProbeAttempt `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -973,6 +978,20 @@ func (x *ProbeChange) GetErroredReason() string {
 		return x.ErroredReason
 	}
 	return ""
+}
+
+func (x *ProbeChange) GetReason() v1.VerdictChange_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return v1.VerdictChange_Reason(0)
+}
+
+func (x *ProbeChange) GetCause() *v1.ProbeAttempt {
+	if x != nil {
+		return x.Cause
+	}
+	return nil
 }
 
 // EventBatch contains up to 500 events.
@@ -4737,7 +4756,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06cpu_us\x18\x06 \x03(\rR\x05cpuUs\x12\x15\n" +
 	"\x06lag_us\x18\a \x03(\rR\x05lagUs\x126\n" +
 	"\achanges\x18\b \x03(\v2\x1c.muster.agent.v1.ProbeChangeR\achanges\x12\x18\n" +
-	"\adropped\x18\t \x01(\x04R\adropped\"\xfc\x01\n" +
+	"\adropped\x18\t \x01(\x04R\adropped\"\xe4\x02\n" +
 	"\vProbeChange\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\rR\x06handle\x120\n" +
 	"\averdict\x18\x02 \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\x120\n" +
@@ -4745,7 +4764,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"run_length\x18\x04 \x01(\x05R\trunLength\x12+\n" +
 	"\x04last\x18\x05 \x01(\v2\x17.muster.v1.ProbeAttemptR\x04last\x12%\n" +
-	"\x0eerrored_reason\x18\x06 \x01(\tR\rerroredReason\"6\n" +
+	"\x0eerrored_reason\x18\x06 \x01(\tR\rerroredReason\x127\n" +
+	"\x06reason\x18\a \x01(\x0e2\x1f.muster.v1.VerdictChange.ReasonR\x06reason\x12-\n" +
+	"\x05cause\x18\b \x01(\v2\x17.muster.v1.ProbeAttemptR\x05cause\"6\n" +
 	"\n" +
 	"EventBatch\x12(\n" +
 	"\x06events\x18\x01 \x03(\v2\x10.muster.v1.EventR\x06events\"\xfe\x02\n" +
@@ -5094,132 +5115,135 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
 	(v1.ProbeResult)(0),               // 60: muster.v1.ProbeResult
 	(*v1.ProbeAttempt)(nil),           // 61: muster.v1.ProbeAttempt
-	(*v1.Event)(nil),                  // 62: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 63: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 64: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 65: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 66: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 67: muster.v1.FailoverClass
-	(*v1.Endpoint)(nil),               // 68: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 69: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 70: muster.v1.ServiceSpec
-	(*v1.ContainerTerminated)(nil),    // 71: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 72: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 73: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 74: muster.v1.Image
+	(v1.VerdictChange_Reason)(0),      // 62: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 63: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 65: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 66: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 67: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 68: muster.v1.FailoverClass
+	(*v1.Endpoint)(nil),               // 69: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 70: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 71: muster.v1.ServiceSpec
+	(*v1.ContainerTerminated)(nil),    // 72: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 73: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 74: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 75: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
-	7,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
-	8,  // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
-	9,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
-	11, // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
-	13, // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
-	12, // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	22, // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
-	5,  // 7: muster.agent.v1.ConnectRequest.holdings:type_name -> muster.agent.v1.Holdings
-	57, // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
-	6,  // 9: muster.agent.v1.Holdings.all:type_name -> muster.agent.v1.Holding
-	57, // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
-	58, // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
-	59, // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
-	10, // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	60, // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	59, // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	61, // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	62, // 17: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	63, // 18: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	63, // 19: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	64, // 20: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	64, // 21: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	64, // 22: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	65, // 23: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	63, // 24: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
-	17, // 25: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
-	18, // 26: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	25, // 27: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	34, // 28: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	26, // 29: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	28, // 30: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	30, // 31: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	20, // 32: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
-	15, // 33: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	16, // 34: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	63, // 35: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	63, // 36: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	19, // 37: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	24, // 38: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
-	66, // 39: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	67, // 40: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	55, // 41: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	21, // 42: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
-	63, // 43: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
-	23, // 44: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
-	63, // 45: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
-	24, // 46: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
-	24, // 47: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
-	27, // 48: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	29, // 49: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	33, // 50: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	33, // 51: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	68, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	69, // 53: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	70, // 54: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	31, // 55: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32, // 56: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32, // 57: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56, // 58: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	41, // 59: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42, // 60: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40, // 61: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43, // 62: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39, // 63: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36, // 64: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
-	35, // 65: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38, // 66: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	59, // 67: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	63, // 68: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	61, // 69: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	71, // 70: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	72, // 71: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	59, // 72: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	63, // 73: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	61, // 74: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	59, // 75: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	73, // 76: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	63, // 77: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	72, // 78: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	72, // 79: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46, // 80: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47, // 81: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45, // 82: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37, // 83: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	61, // 84: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61, // 85: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47, // 86: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	74, // 87: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	73, // 88: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	63, // 89: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,  // 90: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	63, // 91: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,  // 92: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,  // 93: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53, // 94: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,  // 95: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51, // 96: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44, // 97: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48, // 98: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,  // 99: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,  // 100: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54, // 101: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14, // 102: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52, // 103: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50, // 104: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49, // 105: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	99, // [99:106] is the sub-list for method output_type
-	92, // [92:99] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
+	8,   // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
+	9,   // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
+	11,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
+	13,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
+	12,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
+	22,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	5,   // 7: muster.agent.v1.ConnectRequest.holdings:type_name -> muster.agent.v1.Holdings
+	57,  // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
+	6,   // 9: muster.agent.v1.Holdings.all:type_name -> muster.agent.v1.Holding
+	57,  // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
+	58,  // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
+	59,  // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	10,  // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
+	60,  // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	59,  // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	61,  // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	62,  // 17: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	61,  // 18: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	63,  // 19: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	64,  // 20: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	64,  // 21: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	65,  // 22: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	65,  // 23: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	65,  // 24: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	66,  // 25: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	64,  // 26: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	17,  // 27: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
+	18,  // 28: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
+	25,  // 29: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	34,  // 30: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	26,  // 31: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	28,  // 32: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	30,  // 33: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	20,  // 34: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
+	15,  // 35: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
+	16,  // 36: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	64,  // 37: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	64,  // 38: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	19,  // 39: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	24,  // 40: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
+	67,  // 41: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	68,  // 42: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	55,  // 43: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	21,  // 44: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
+	64,  // 45: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
+	23,  // 46: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
+	64,  // 47: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
+	24,  // 48: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
+	24,  // 49: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
+	27,  // 50: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	29,  // 51: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	33,  // 52: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	33,  // 53: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	69,  // 54: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	70,  // 55: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	71,  // 56: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	31,  // 57: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32,  // 58: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32,  // 59: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	56,  // 60: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	41,  // 61: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42,  // 62: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40,  // 63: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43,  // 64: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39,  // 65: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36,  // 66: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	35,  // 67: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 68: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
+	59,  // 69: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 70: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	61,  // 71: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	72,  // 72: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	73,  // 73: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	59,  // 74: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 75: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	61,  // 76: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	59,  // 77: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	74,  // 78: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	64,  // 79: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	73,  // 80: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	73,  // 81: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46,  // 82: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47,  // 83: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45,  // 84: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37,  // 85: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	61,  // 86: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61,  // 87: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47,  // 88: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	75,  // 89: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	74,  // 90: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	64,  // 91: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,   // 92: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	64,  // 93: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 94: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 95: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	53,  // 96: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 97: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51,  // 98: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44,  // 99: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48,  // 100: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 101: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 102: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54,  // 103: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14,  // 104: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52,  // 105: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50,  // 106: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49,  // 107: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	101, // [101:108] is the sub-list for method output_type
+	94,  // [94:101] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }

@@ -1,0 +1,144 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// A changed verdict usually changes the pod's status too, and writeBatch stores both in one transaction. writeVerdicts stores the
+// other changes. docs/probes.md states the limits below.
+const (
+	// statusWait is how long a changed verdict waits for a status that it can be stored with.
+	statusWait = 100 * time.Millisecond
+	// verdictTick is the interval at which waiting verdicts and deferred statuses are written.
+	verdictTick = 250 * time.Millisecond
+	// A pod's probes may cause writeBurst writes at once, and then one per writeInterval.
+	writeBurst, writeInterval = 10, time.Second
+)
+
+// writeLimit keeps flapping probes from flooding the store. It is a token bucket for each pod, and maps the pod to the time at which
+// its bucket is full again.
+type writeLimit map[spec.ObjectName]time.Time
+
+// allows reports whether the pod has a token.
+func (l writeLimit) allows(pod spec.ObjectName) bool {
+	return time.Until(l[pod]) <= (writeBurst-1)*writeInterval
+}
+
+// count takes a token for a write. If the pod has none, the wait for the next token starts again.
+func (l writeLimit) count(pod spec.ObjectName) {
+	l[pod] = time.Now().Add(min(max(time.Until(l[pod]), 0)+writeInterval, writeBurst*writeInterval))
+}
+
+// expire forgets the pods whose buckets are full.
+func (l writeLimit) expire() {
+	now := time.Now()
+	maps.DeleteFunc(l, func(_ spec.ObjectName, full time.Time) bool { return full.Before(now) })
+}
+
+// mayDefer reports whether the write limit may delay a pod's next status. That is safe if only the readiness differs from the stored
+// status, and no container loses it: the pod then only gets its traffic later.
+func mayDefer(stored, next *spec.ReportedStatus) bool {
+	a, was := splitReadiness(*stored)
+	b, is := splitReadiness(*next)
+	return sameStatus(a, b) && !slices.ContainsFunc(was, func(name string) bool { return !slices.Contains(is, name) })
+}
+
+// splitReadiness returns the status without its readiness, and the names of the ready containers and true readiness conditions.
+func splitReadiness(r spec.ReportedStatus) (rest *spec.ReportedStatus, ready []string) {
+	s := &r.Status
+	s.Conditions = slices.DeleteFunc(slices.Clone(s.Conditions), func(c spec.Condition) bool {
+		readiness := c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady
+		if readiness && c.Status == spec.ConditionTrue {
+			ready = append(ready, c.Type)
+		}
+		return readiness
+	})
+	s.InitContainers, s.Containers = nil, slices.Concat(s.InitContainers, s.Containers)
+	for i := range s.Containers {
+		if c := &s.Containers[i]; c.Ready {
+			c.Ready, ready = false, append(ready, c.Name)
+		}
+	}
+	return &r, ready
+}
+
+// writeVerdicts stores the changed verdicts of q's pods that no queued status will include. A change that is not written stays in
+// Deps.Probes until the next call.
+func (d *Dispatch) writeVerdicts(ctx context.Context, q *statusQueue) {
+	due := slices.DeleteFunc(d.deps.Probes.AllUnstored(), func(u *probes.Unstored) bool {
+		return d.statuses.of(u.Pod) != q || time.Since(u.Since) < statusWait || !q.limit.allows(u.Pod) || q.has(u.Pod)
+	})
+	for batch := range slices.Chunk(due, store.MaxOps) {
+		if err := d.writeVerdictBatch(ctx, q, batch); err != nil {
+			if ctx.Err() == nil {
+				d.deps.Log.Warn("verdicts not written", "count", len(due), "err", err)
+			}
+			return
+		}
+	}
+}
+
+// writeVerdictBatch writes the probe records of up to store.MaxOps pods. A write requires the pod but not its binding, so the last
+// changes on a lost node are stored even after the pod has moved.
+func (d *Dispatch) writeVerdictBatch(ctx context.Context, q *statusQueue, batch []*probes.Unstored) error {
+	v := d.deps.Cache.View()
+	var txns []store.Txn
+	var written []*probes.Unstored
+	for _, u := range batch {
+		pod, podRevision, ok := store.Get[*spec.Pod](v, store.PodKey(u.Pod))
+		if !ok || pod.UID != u.UID {
+			d.deps.Probes.Release(u)
+			continue
+		}
+		w := u.Write(v)
+		_, revision, _ := store.Get[*spec.ProbeRecord](v, w.Key)
+		txns = append(txns, store.Swap(w.Key, revision, w.Value, store.Cond{Key: store.PodKey(u.Pod), Revision: podRevision}))
+		written = append(written, u)
+	}
+	if len(txns) == 0 {
+		return nil
+	}
+	revision, errs, err := d.deps.Store.CommitEach(ctx, txns)
+	if half := len(written) / 2; errors.Is(err, store.ErrTooLarge) && half > 0 {
+		return errors.Join(d.writeVerdictBatch(ctx, q, written[:half]), d.writeVerdictBatch(ctx, q, written[half:]))
+	}
+	if err == nil {
+		err = d.deps.Cache.Wait(ctx, revision)
+	}
+	if err != nil {
+		return err
+	}
+	for i, u := range written {
+		if errs[i] == nil {
+			q.limit.count(u.Pod)
+			d.deps.Probes.Release(u)
+		}
+	}
+	return nil
+}
+
+// markReported records that the session has delivered all verdicts. An agent sends them before its first statuses.
+func (d *Dispatch) markReported(s *session) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !s.reported {
+		s.reported = true
+		d.updateStaleLocked(s.node)
+	}
+}
+
+// updateStaleLocked marks a node's verdicts as stale, unless its session has delivered them and the node is Ready. The session alone
+// is not enough, because it stays open for a while after a machine has lost power.
+func (d *Dispatch) updateStaleLocked(node string) {
+	s := d.sessions[node]
+	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})
+	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && status.Verdict != spec.VerdictReady)
+}

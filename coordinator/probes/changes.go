@@ -1,0 +1,144 @@
+package probes
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxPodChanges limits the older changes in a pod's record. With each probe's latest change, the record of even the largest pod
+// then has fewer than 1,000 changes, and stays below store.MaxValueBytes.
+const maxPodChanges = 800
+
+// Unstored contains the changes of a pod's verdicts that the store may not have yet. It is never modified.
+type Unstored struct {
+	UID string
+	Pod spec.ObjectName
+	// Since is when the oldest change arrived.
+	Since   time.Time
+	changes []spec.VerdictChange
+}
+
+// Write returns the write that adds the changes to the pod's record in v. It is safe to repeat.
+func (u *Unstored) Write(v *store.View) store.Write {
+	record := &spec.ProbeRecord{UID: u.UID, Changes: merge(stored(v, u.Pod, u.UID), u.changes...)}
+	return store.Write{Key: store.ProbesKey(u.Pod), Value: record}
+}
+
+func (t *Table) addUnstoredLocked(e *entry, s *spec.ProbeState) {
+	if s.Since.IsZero() {
+		return // the container has not started yet
+	}
+	u := Unstored{UID: e.pod.uid, Pod: e.pod.name, Since: time.Now()}
+	if old := t.unstored[u.UID]; old != nil {
+		u = *old
+	}
+	u.changes = merge(u.changes, spec.VerdictChange{
+		Time: s.Since, Container: e.container, Kind: e.kind, Verdict: s.Verdict, Reason: s.Reason, Cause: e.cause,
+		Node: e.pod.node.name, Epoch: e.epoch,
+	})
+	t.unstored[u.UID] = &u
+}
+
+// Unstored returns the unstored changes of a pod, or nil if there are none.
+func (t *Table) Unstored(uid string) *Unstored {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.unstored[uid]
+}
+
+// AllUnstored returns the unstored changes of all pods, in no particular order.
+func (t *Table) AllUnstored() []*Unstored {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Values(t.unstored))
+}
+
+// Release drops u, unless more changes of its pod have arrived. Call it when the store's cache has the changes, or when the pod is
+// deleted. u may be nil.
+func (t *Table) Release(u *Unstored) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if u != nil && t.unstored[u.UID] == u {
+		delete(t.unstored, u.UID)
+	}
+}
+
+// Changes returns the stored and unstored changes of a pod's verdicts, oldest first. The caller must not modify them.
+func (t *Table) Changes(cache *store.Cache, p *spec.Pod) []spec.VerdictChange {
+	u := t.Unstored(p.UID) // before the cache, or a concurrent Release could hide changes
+	changes := stored(cache.View(), p.Key(), p.UID)
+	if u == nil {
+		return changes
+	}
+	return merge(changes, u.changes...)
+}
+
+// stored returns the changes in a pod's record. It ignores the record of an earlier pod with the same name.
+func stored(v *store.View, pod spec.ObjectName, uid string) []spec.VerdictChange {
+	if r, _, ok := store.Get[*spec.ProbeRecord](v, store.ProbesKey(pod)); ok && r.UID == uid {
+		return r.Changes
+	}
+	return nil
+}
+
+// merge returns a new list with the old and the added changes. An added change that is already known replaces its old version,
+// because it may have a new cause. merge keeps the last spec.MaxVerdictChanges changes of each probe.
+//
+// The list stays in the order of arrival, because the clock of a node may be wrong or jump back.
+func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.VerdictChange {
+	all := slices.Clone(old)
+	for _, c := range added {
+		known := slices.IndexFunc(all, func(k spec.VerdictChange) bool {
+			return k.Time.Equal(c.Time) && k.Container == c.Container && k.Kind == c.Kind && k.Verdict == c.Verdict && k.Epoch == c.Epoch
+		})
+		if known >= 0 {
+			all[known] = c
+		} else {
+			all = append(all, c)
+		}
+	}
+	var kept []spec.VerdictChange
+	newer := map[spec.ProbeID]int{}
+	for _, c := range slices.Backward(all) {
+		id := spec.ProbeID{Container: c.Container, Kind: c.Kind}
+		if n := newer[id]; n == 0 || n < spec.MaxVerdictChanges && len(kept) < maxPodChanges {
+			kept = append(kept, c)
+		}
+		newer[id]++
+	}
+	slices.Reverse(kept)
+	return kept
+}
+
+// sameAttempt reports whether a and b are the same attempt of a probe, or both nil.
+func sameAttempt(a, b *spec.Attempt) bool {
+	return a == b || a != nil && b != nil && a.Start.Equal(b.Start)
+}
+
+// Declared returns the states of a pod's probes in the given epoch, as far as the changes show them. A probe without a change in
+// that epoch has the verdict unknown.
+func Declared(p *spec.Pod, epoch int64, changes []spec.VerdictChange) []spec.ProbeState {
+	var out []spec.ProbeState
+	for _, c := range p.Spec.AllContainers() {
+		for _, kind := range spec.ProbeKinds {
+			probe := c.Probe(kind)
+			if probe == nil {
+				continue
+			}
+			s := spec.ProbeState{
+				ID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Pod: p.Key(), Handler: probe.HandlerName(), Period: probe.Period,
+			}
+			for i := range changes {
+				if change := &changes[i]; change.Epoch == epoch && change.Container == c.Name && change.Kind == kind {
+					s.Verdict, s.Since, s.Cause = change.Verdict, change.Time, change.Cause
+				}
+			}
+			out = append(out, s)
+		}
+	}
+	return out
+}

@@ -1,0 +1,93 @@
+package probes
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// A write may fail, succeed, or succeed without an answer. Its changes are then written again, together with newer ones.
+func TestRepeatedWritesStoreTheLastChangesOfEachProbeOnce(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var record, unstored []spec.VerdictChange
+		want := map[spec.ProbeKind][]spec.VerdictChange{}
+		for i := range rapid.IntRange(0, 60).Draw(t, "changes") {
+			kind := rapid.SampledFrom(spec.ProbeKinds[:]).Draw(t, "kind")
+			c := spec.VerdictChange{Time: time.Unix(int64(i*7%61), 0), Kind: kind} // the clock jumps back and forth
+			unstored = merge(unstored, c)
+			want[kind] = append(want[kind][max(0, len(want[kind])-spec.MaxVerdictChanges+1):], c)
+			switch rapid.SampledFrom([]string{"failed", "stored", "unknown"}).Draw(t, "write") {
+			case "stored":
+				record, unstored = merge(record, unstored...), nil
+			case "unknown":
+				record = merge(record, unstored...)
+			}
+		}
+		got := map[spec.ProbeKind][]spec.VerdictChange{}
+		for _, c := range merge(record, unstored...) {
+			got[c.Kind] = append(got[c.Kind], c)
+		}
+		if !reflect.DeepEqual(got, want) {
+			t.Fatalf("got %v, want %v", got, want)
+		}
+	})
+}
+
+func TestTheRecordOfTheLargestPodFitsAndHasEveryVerdict(t *testing.T) {
+	cause := &spec.Attempt{Start: time.Now(), Duration: time.Hour, CPU: time.Hour, Lag: time.Hour, Output: strings.Repeat("x", 1024)}
+	cause = cause.AsCause()
+	var all []spec.VerdictChange
+	for container := range spec.MaxContainers {
+		for _, kind := range spec.ProbeKinds {
+			for epoch := range int64(spec.MaxVerdictChanges) {
+				all = append(all, spec.VerdictChange{
+					Time: time.Now(), Container: fmt.Sprintf("%063d", container), Kind: kind, Cause: cause, Node: strings.Repeat("n", 253), Epoch: epoch,
+				})
+			}
+		}
+	}
+	record, latest := &spec.ProbeRecord{Changes: merge(nil, all...)}, 0
+	for _, c := range record.Changes {
+		if c.Epoch == spec.MaxVerdictChanges-1 {
+			latest++
+		}
+	}
+	data, err := wire.Codec{}.Encode(record)
+	want := spec.MaxContainers * len(spec.ProbeKinds)
+	if err != nil || len(data) > store.MaxValueBytes || len(record.Changes) > 1000 || latest != want {
+		t.Errorf("%d changes in %d bytes with %d latest verdicts (want %d): %v", len(record.Changes), len(data), latest, want, err)
+	}
+}
+
+func TestChangesThatArriveDuringAWriteStayUnstored(t *testing.T) {
+	table := New()
+	table.Declare("u1", web, "node-1", 7, []spec.ProbeState{{ID: live}})
+	h := table.Handle(Key{live, 7})
+	table.SetVerdict(h, &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
+	writing := table.Unstored("u1")
+	table.SetVerdict(h, &spec.ProbeState{Verdict: spec.ResultSuccess, Since: t0.Add(time.Second)})
+	table.Release(writing)
+	if u := table.Unstored("u1"); u == nil || u.changes[len(u.changes)-1].Verdict != spec.ResultSuccess {
+		t.Errorf("unstored: %+v, want the success", u)
+	}
+}
+
+func TestNodesWithoutProbesOrSessionAreForgotten(t *testing.T) {
+	table := New()
+	table.SetStale("node-1", false)
+	table.Declare("u1", web, "node-1", 7, []spec.ProbeState{{ID: live}})
+	table.Declare("u1", web, "node-2", 8, []spec.ProbeState{{ID: live}})
+	table.SetStale("node-1", true)
+	table.Forget("u1", 8)
+	if len(table.nodes) != 0 {
+		t.Errorf("nodes %v are left", table.nodes)
+	}
+}
