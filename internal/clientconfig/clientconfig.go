@@ -1,5 +1,5 @@
 // Package clientconfig reads and writes the client config, muster's equivalent of a kubeconfig, and dials the clusters in it. The
-// file lists contexts, each with a server address and PEM credentials. The caller decides where the file is.
+// file lists contexts, each with a server address and PEM credentials.
 package clientconfig
 
 import (
@@ -15,10 +15,10 @@ import (
 	"strings"
 	"time"
 
+	"go.yaml.in/yaml/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
-	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/identity"
 )
@@ -26,27 +26,38 @@ import (
 // maxSize limits the size of a client config, in bytes.
 const maxSize = 1 << 20
 
+// These environment variables select the client config and one of its contexts.
+const PathEnv, ContextEnv = "MUSTER_CONFIG", "MUSTER_CONTEXT"
+
+// DefaultPath returns the default location of the client config in a home directory, or "" if home is empty.
+func DefaultPath(home string) string {
+	if home == "" {
+		return ""
+	}
+	return filepath.Join(home, ".config", "muster", "config.yaml")
+}
+
 // Config is the content of a client config file.
 type Config struct {
 	// CurrentContext is the name of the default context. It may be empty if the file has only one context.
-	CurrentContext string    `json:"current-context,omitempty"`
-	Contexts       []Context `json:"contexts"`
+	CurrentContext string    `yaml:"current-context,omitempty"`
+	Contexts       []Context `yaml:"contexts"`
 }
 
 // Context is the address of a cluster and the client's credentials for it.
 type Context struct {
 	// Name is unique in the file.
-	Name string `json:"name"`
+	Name string `yaml:"name"`
 	// Server is HOST:PORT of a coordinator's API.
-	Server string `json:"server"`
+	Server string `yaml:"server"`
 	// Namespace is the default namespace of commands. Empty means "default".
-	Namespace string `json:"namespace,omitempty"`
+	Namespace string `yaml:"namespace,omitempty"`
 	// CA is the PEM-encoded certificate of the cluster's CA, which verifies the server.
-	CA string `json:"ca"`
+	CA string `yaml:"ca"`
 	// Certificate is the client's PEM-encoded certificate.
-	Certificate string `json:"certificate"`
+	Certificate string `yaml:"certificate"`
 	// Key is the client's PEM-encoded private key.
-	Key string `json:"key"`
+	Key string `yaml:"key"`
 }
 
 // Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
@@ -65,9 +76,7 @@ func Load(path string) (*Config, error) {
 	}
 	c := &Config{}
 	if err := yaml.UnmarshalStrict(b, c); err != nil {
-		// Drop the decoder's prefix and keep the message on one line.
-		return nil, fmt.Errorf("%s: %s", path,
-			strings.ReplaceAll(strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: "), "\n", " "))
+		return nil, fmt.Errorf("%s: %s", path, strings.Join(strings.Fields(err.Error()), " ")) // keep the message on one line
 	}
 	seen := map[string]bool{}
 	for i, ctx := range c.Contexts {
@@ -156,15 +165,15 @@ func (c *Config) Remove(name string) {
 func (c *Context) TLS() (*tls.Config, error) {
 	block, _ := pem.Decode([]byte(c.CA))
 	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, fmt.Errorf("context %q: ca: no certificate found", c.Name)
+		return nil, errors.New("ca: no certificate found")
 	}
 	ca, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("context %q: ca: %w", c.Name, err)
+		return nil, fmt.Errorf("ca: %w", err)
 	}
 	pair, err := tls.X509KeyPair([]byte(c.Certificate), []byte(c.Key))
 	if err != nil {
-		return nil, fmt.Errorf("context %q: certificate and key: %w", c.Name, err)
+		return nil, fmt.Errorf("certificate and key: %w", err)
 	}
 	holder := &identity.Holder{}
 	holder.Set(&pair)

@@ -1,0 +1,133 @@
+// Package client connects Go programs to the gRPC API of a muster cluster.
+//
+// [FromConfig] and [FromPEM] return a [Client], which has a field for each service. [List] reads all pages of a list. [Watch]
+// follows a set of objects across lost connections. Errors keep their gRPC status, and match a [Reason] with [errors.Is].
+//
+// The messages are in package [musterv1]. The file docs/api.md in muster's repository describes the API.
+package client
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+)
+
+// The delay before a connection or a watch is retried starts at minBackoff and doubles up to maxBackoff.
+const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
+
+// Client is a connection to a coordinator. It is safe for concurrent use. Call Close to release it.
+type Client struct {
+	*grpc.ClientConn
+
+	Cluster              musterv1.ClusterServiceClient
+	ConfigMaps           musterv1.ConfigMapServiceClient
+	Deployments          musterv1.DeploymentServiceClient
+	Endpoints            musterv1.EndpointsServiceClient
+	Events               musterv1.EventServiceClient
+	Images               musterv1.ImageServiceClient
+	Nodes                musterv1.NodeServiceClient
+	Placement            musterv1.PlacementServiceClient
+	PodDisruptionBudgets musterv1.PodDisruptionBudgetServiceClient
+	Pods                 musterv1.PodServiceClient
+	Probes               musterv1.ProbeServiceClient
+	Secrets              musterv1.SecretServiceClient
+	Services             musterv1.ServiceServiceClient
+	Usage                musterv1.UsageServiceClient
+}
+
+// Config is the address of a coordinator and the credentials for it.
+type Config struct {
+	// Server is HOST:PORT of the coordinator's API. The host does not have to be in the coordinator's certificate.
+	Server string
+	// CA is the PEM-encoded certificate of the cluster's CA.
+	CA []byte
+	// Certificate and Key are the client's PEM-encoded certificate and private key.
+	Certificate, Key []byte
+}
+
+// FromConfig is like [New], but reads a context of a client config, such as the client.yaml in a coordinator's data directory.
+// Empty arguments select the same cluster as the muster command:
+//   - path defaults to $MUSTER_CONFIG, and then to ~/.config/muster/config.yaml.
+//   - context defaults to $MUSTER_CONTEXT, and then to the file's current context.
+//
+// The context's namespace is not applied to requests.
+func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) {
+	if path = cmp.Or(path, os.Getenv(clientconfig.PathEnv), clientconfig.DefaultPath(os.Getenv("HOME"))); path == "" {
+		return nil, errors.New("no client config: pass a path, or set MUSTER_CONFIG or HOME")
+	}
+	conf, err := clientconfig.Load(path)
+	if err != nil {
+		return nil, fmt.Errorf("load the client config: %w", err)
+	}
+	target, err := conf.Context(cmp.Or(context, os.Getenv(clientconfig.ContextEnv)))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	c, err := dial(target, opts)
+	if err != nil {
+		return nil, fmt.Errorf("%s: context %q: %w", path, target.Name, err)
+	}
+	return c, nil
+}
+
+// FromPEM is like [New], but reads ca.pem, cert.pem and key.pem in dir. "muster config export DIR" writes these files.
+func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
+	ca, caErr := os.ReadFile(filepath.Join(dir, "ca.pem"))
+	cert, certErr := os.ReadFile(filepath.Join(dir, "cert.pem"))
+	key, keyErr := os.ReadFile(filepath.Join(dir, "key.pem"))
+	if err := cmp.Or(caErr, certErr, keyErr); err != nil {
+		return nil, err
+	}
+	return New(Config{Server: server, CA: ca, Certificate: cert, Key: key}, opts...)
+}
+
+// New returns a client. It checks the format of the credentials, but only the first call connects to the server.
+//
+// While the server is unreachable, calls fail with the code Unavailable, and the client reconnects about every 2 s. A running
+// call fails if the server is silent for 25 s. A response may have up to 64 MiB. The options override these settings.
+func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
+	if cfg.Server == "" {
+		return nil, errors.New("server: required")
+	}
+	return dial(clientconfig.Context{Server: cfg.Server, CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key)}, opts)
+}
+
+func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) {
+	conn, err := target.Dial(append([]grpc.DialOption{
+		grpc.WithChainUnaryInterceptor(unaryErrors), grpc.WithChainStreamInterceptor(streamErrors),
+		// By default, gRPC waits up to 120 s between attempts to connect, and fails all calls during that time.
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: minBackoff, Multiplier: 2, Jitter: 0.2, MaxDelay: maxBackoff},
+			MinConnectTimeout: 20 * time.Second,
+		}),
+	}, opts...)...)
+	if err != nil {
+		return nil, err
+	}
+	return &Client{
+		ClientConn:           conn,
+		Cluster:              musterv1.NewClusterServiceClient(conn),
+		ConfigMaps:           musterv1.NewConfigMapServiceClient(conn),
+		Deployments:          musterv1.NewDeploymentServiceClient(conn),
+		Endpoints:            musterv1.NewEndpointsServiceClient(conn),
+		Events:               musterv1.NewEventServiceClient(conn),
+		Images:               musterv1.NewImageServiceClient(conn),
+		Nodes:                musterv1.NewNodeServiceClient(conn),
+		Placement:            musterv1.NewPlacementServiceClient(conn),
+		PodDisruptionBudgets: musterv1.NewPodDisruptionBudgetServiceClient(conn),
+		Pods:                 musterv1.NewPodServiceClient(conn),
+		Probes:               musterv1.NewProbeServiceClient(conn),
+		Secrets:              musterv1.NewSecretServiceClient(conn),
+		Services:             musterv1.NewServiceServiceClient(conn),
+		Usage:                musterv1.NewUsageServiceClient(conn),
+	}, nil
+}

@@ -1,0 +1,111 @@
+package client
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/reason"
+)
+
+// Reason is the cause of a failed call, as the server reports it in a google.rpc.ErrorInfo detail. Test for one reason with
+// [errors.Is], or extract it with [errors.As]. An error of the connection has no reason; its gRPC code is Unavailable.
+//
+// A call that was canceled or timed out also matches [context.Canceled] or [context.DeadlineExceeded].
+type Reason string
+
+func (r Reason) Error() string { return string(r) }
+
+// These are the reasons that a client can receive. docs/api.md lists the gRPC code of each.
+const (
+	ErrAlreadyExists      Reason = "ALREADY_EXISTS"       // an object with this name exists
+	ErrCanceled           Reason = "CANCELED"             // the call was canceled
+	ErrCannotConnect      Reason = "CANNOT_CONNECT"       // port forwarding can't connect to the pod's port
+	ErrCannotStart        Reason = "CANNOT_START"         // the command of an exec request can't be started
+	ErrDeadlineExceeded   Reason = "DEADLINE_EXCEEDED"    // the deadline expired on the server
+	ErrDeleting           Reason = "DELETING"             // the object is being deleted
+	ErrDenied             Reason = "DENIED"               // the caller has no certificate, or its role does not allow the call
+	ErrDisruptionBudget   Reason = "DISRUPTION_BUDGET"    // a disruption budget forbids the eviction for now
+	ErrFinished           Reason = "FINISHED"             // the pod has finished, so it can't be moved or evicted
+	ErrImageFailed        Reason = "IMAGE_FAILED"         // an image operation failed on the node
+	ErrImageInUse         Reason = "IMAGE_IN_USE"         // a pod uses the image
+	ErrImageNotFound      Reason = "IMAGE_NOT_FOUND"      // the image does not exist
+	ErrInternal           Reason = "INTERNAL"             // an unexpected error
+	ErrInvalid            Reason = "INVALID"              // the request is invalid
+	ErrNodeInUse          Reason = "NODE_IN_USE"          // the node is connected or has pods, so it can't be deleted
+	ErrNodeUnreachable    Reason = "NODE_UNREACHABLE"     // the call needs the node's agent, which is not connected
+	ErrNotBound           Reason = "NOT_BOUND"            // the pod has no node yet
+	ErrNotBuilt           Reason = "NOT_BUILT"            // muster does not have this feature
+	ErrNotFound           Reason = "NOT_FOUND"            // the object does not exist
+	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not frozen, so there is nothing to resume
+	ErrNotHeld            Reason = "NOT_HELD"             // the Deployment has no deferred restarts, so there is nothing to resume
+	ErrNotLeader          Reason = "NOT_LEADER"           // the cluster has no leader at the moment
+	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
+	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod
+	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the write may have happened
+	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
+	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it
+	ErrRunsOnce           Reason = "RUNS_ONCE"            // the pod has started and never restarts, so it can't be moved
+	ErrSecondInstanceRisk Reason = "SECOND_INSTANCE_RISK" // the move could leave two instances of the pod running
+	ErrStopping           Reason = "STOPPING"             // the coordinator is stopping
+	ErrStoreFull          Reason = "STORE_FULL"           // etcd has reached its quota
+	ErrTokenExpired       Reason = "TOKEN_EXPIRED"        // the token has expired
+	ErrTokenRevoked       Reason = "TOKEN_REVOKED"        // the token was revoked
+	ErrTokenRole          Reason = "TOKEN_ROLE"           // the token is for another role
+	ErrTokenUnknown       Reason = "TOKEN_UNKNOWN"        // the token does not exist
+	ErrTokenUsed          Reason = "TOKEN_USED"           // the token has no uses left
+	ErrTooLarge           Reason = "TOO_LARGE"            // the object is too large to store
+	ErrTooManyRequests    Reason = "TOO_MANY_REQUESTS"    // too many snapshots, or too many calls to one node, are running
+	ErrTooManyTokens      Reason = "TOO_MANY_TOKENS"      // the limit of tokens is reached
+	ErrUnsupported        Reason = "UNSUPPORTED"          // the node does not support the request
+	ErrWatchTooSlow       Reason = "WATCH_TOO_SLOW"       // the client fell behind its watch
+)
+
+// callError is a gRPC error that also matches its reason.
+type callError struct{ error }
+
+// withReason wraps a gRPC error. It returns nil and io.EOF unchanged, because callers compare them with ==.
+func withReason(err error) error {
+	if _, ok := status.FromError(err); err == nil || !ok {
+		return err
+	}
+	return callError{err}
+}
+
+func (e callError) GRPCStatus() *status.Status { return status.Convert(e.error) }
+
+func (e callError) Unwrap() error {
+	causes := []error{e.error}
+	if r := reason.Of(e.error); r != "" {
+		causes = append(causes, Reason(r))
+	}
+	switch status.Code(e.error) {
+	case codes.Canceled:
+		causes = append(causes, context.Canceled)
+	case codes.DeadlineExceeded:
+		causes = append(causes, context.DeadlineExceeded)
+	}
+	return errors.Join(causes...)
+}
+
+func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption) error {
+	return withReason(invoke(ctx, method, req, reply, cc, opts...))
+}
+
+func streamErrors(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, withReason(err)
+	}
+	return reasonStream{s}, nil
+}
+
+// reasonStream wraps only RecvMsg, because gRPC returns the server's error there. SendMsg returns io.EOF instead.
+type reasonStream struct{ grpc.ClientStream }
+
+func (s reasonStream) RecvMsg(m any) error { return withReason(s.ClientStream.RecvMsg(m)) }
