@@ -52,7 +52,7 @@ func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
 	return k.service().Methods().ByName(protoreflect.Name(string(v) + noun))
 }
 
-// Call calls the kind's gRPC method for the given verb, such as GetPod. To watch, use [Kind.Watch] instead.
+// Call calls the kind's gRPC method for the given verb, such as GetPod. The verb must not be Watch.
 func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, req Request) (resp Response, err error) {
 	m := k.method(v)
 	if m == nil {
@@ -64,22 +64,9 @@ func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, 
 	return resp, err
 }
 
-// Watch starts a watch that lasts until ctx ends. Each call of the returned function blocks until the next change arrives.
-func (k *Kind) Watch(ctx context.Context, conn grpc.ClientConnInterface, req Request) (next func() (Response, error), err error) {
-	m := k.method(Watch)
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, k.FullMethod(Watch))
-	if err != nil {
-		return nil, err
-	}
-	if err := stream.SendMsg(pack(m.Input(), &req)); err != nil {
-		return nil, err
-	}
-	return func() (resp Response, err error) {
-		out := newMessage(m.Output())
-		err = stream.RecvMsg(out)
-		unpack(out, &resp)
-		return resp, err
-	}, stream.CloseSend()
+// RequestMessage returns the generated request message of a standard method. The kind must have that method.
+func (k *Kind) RequestMessage(v Verb, req Request) proto.Message {
+	return pack(k.method(v).Input(), &req)
 }
 
 // Handler implements a standard method other than Watch.

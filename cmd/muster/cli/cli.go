@@ -62,9 +62,9 @@ func InGroup(group string, commands ...*cobra.Command) []*cobra.Command {
 
 // NewRoot returns the "muster" command with the given subcommands.
 func NewRoot(commands ...*cobra.Command) *cobra.Command {
-	root := Parent("muster", "Run Kubernetes pods without Kubernetes", commands...)
-	root.Long = `muster runs Kubernetes pods without Kubernetes. An agent on each node runs and probes the pods.
-The coordinator schedules them and moves them off lost nodes.
+	root := Parent("muster", "Probe your services, and move them off dead machines", commands...)
+	root.Long = `muster is a distributed probing service: an agent on each machine probes your pods, the coordinator serves
+the results over gRPC, and pods leave a dead machine within seconds.
 
 To get started, run "muster dev", then "muster apply -f FILE" in another terminal.`
 	root.SilenceErrors, root.SilenceUsage = true, true

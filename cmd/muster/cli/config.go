@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
 
 	"github.com/musterhq/muster/internal/clientconfig"
 )
@@ -14,23 +13,17 @@ import (
 type ConfigFlags struct{ File, Context string }
 
 // DefaultConfigPath returns the default location of the client config, or "" if HOME is not set.
-func (e Env) DefaultConfigPath() string {
-	home := e.Getenv("HOME")
-	if home == "" {
-		return ""
-	}
-	return filepath.Join(home, ".config", "muster", "config.yaml")
-}
+func (e Env) DefaultConfigPath() string { return clientconfig.DefaultPath(e.Getenv("HOME")) }
 
 // Path returns the path of the client config, and whether the user named it with --config or MUSTER_CONFIG.
 func (f ConfigFlags) Path(env Env) (path string, named bool) {
-	path = cmp.Or(f.File, env.Getenv("MUSTER_CONFIG"))
+	path = cmp.Or(f.File, env.Getenv(clientconfig.PathEnv))
 	return cmp.Or(path, env.DefaultConfigPath()), path != ""
 }
 
 // ContextName returns the value of --context or MUSTER_CONTEXT. If it returns "", the client config's current context applies.
 func (f ConfigFlags) ContextName(env Env) string {
-	return cmp.Or(f.Context, env.Getenv("MUSTER_CONTEXT"))
+	return cmp.Or(f.Context, env.Getenv(clientconfig.ContextEnv))
 }
 
 // errNoCluster means that the user has not configured any cluster.

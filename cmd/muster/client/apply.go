@@ -237,7 +237,7 @@ func (x object) checkReplaceable(ctx context.Context, c *client) error {
 	if x.kind != podKind {
 		return nil
 	}
-	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
+	r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 	if o := r.GetPod().GetMeta().GetOwner(); err == nil && o != nil {
 		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead",
 			strings.ToLower(o.GetKind()), o.GetName())
@@ -292,7 +292,7 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
 	switch v := x.value.(type) {
 	case *musterv1.Pod:
-		live, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
+		live, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 		if err != nil || live.GetPod().GetNode() != "" {
 			return "", err
 		}

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -126,7 +126,7 @@ func (o *options) issue(ctx context.Context, target clientconfig.Context, role s
 		return target, err
 	}
 	err = o.withClient(ctx, func(ctx context.Context, c *client) error {
-		r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(time.Minute), Uses: 1})
+		r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(time.Minute), Uses: 1})
 		if err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (o *options) issue(ctx context.Context, target clientconfig.Context, role s
 		if err != nil {
 			return err
 		}
-		login, err := c.cluster.Login(ctx, &musterv1.LoginRequest{TokenId: token.ID, Secret: token.Secret, Csr: csr})
+		login, err := c.Cluster.Login(ctx, &musterv1.LoginRequest{TokenId: token.ID, Secret: token.Secret, Csr: csr})
 		if err != nil {
 			return err
 		}

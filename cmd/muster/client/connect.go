@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -22,18 +24,8 @@ const callTimeout = 30 * time.Second
 
 // client is a connection to a coordinator's API.
 type client struct {
-	conn        *grpc.ClientConn
-	target      clientconfig.Context
-	pods        musterv1.PodServiceClient
-	nodes       musterv1.NodeServiceClient
-	images      musterv1.ImageServiceClient
-	deployments musterv1.DeploymentServiceClient
-	services    musterv1.ServiceServiceClient
-	endpoints   musterv1.EndpointsServiceClient
-	placement   musterv1.PlacementServiceClient
-	probes      musterv1.ProbeServiceClient
-	usages      musterv1.UsageServiceClient
-	cluster     musterv1.ClusterServiceClient
+	*api.Client
+	target clientconfig.Context
 }
 
 // connect returns a client for the selected context and sets the default namespace. It does not send a request.
@@ -43,24 +35,13 @@ func (o *options) connect() (*client, error) {
 		return nil, err
 	}
 	o.namespaceGiven, o.namespace = o.namespace != "", cmp.Or(o.namespace, target.Namespace, "default")
-	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(unaryInterceptor(target)),
-		grpc.WithChainStreamInterceptor(streamInterceptor(target)))
+	c, err := api.New(
+		api.Config{Server: target.Server, CA: []byte(target.CA), Certificate: []byte(target.Certificate), Key: []byte(target.Key)},
+		grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("context %q: %w", target.Name, err)
 	}
-	return &client{
-		conn: conn, target: target,
-		pods:        musterv1.NewPodServiceClient(conn),
-		nodes:       musterv1.NewNodeServiceClient(conn),
-		images:      musterv1.NewImageServiceClient(conn),
-		deployments: musterv1.NewDeploymentServiceClient(conn),
-		services:    musterv1.NewServiceServiceClient(conn),
-		endpoints:   musterv1.NewEndpointsServiceClient(conn),
-		placement:   musterv1.NewPlacementServiceClient(conn),
-		probes:      musterv1.NewProbeServiceClient(conn),
-		usages:      musterv1.NewUsageServiceClient(conn),
-		cluster:     musterv1.NewClusterServiceClient(conn),
-	}, nil
+	return &client{c, target}, nil
 }
 
 // withClient calls f with a client and a context that expires after --timeout. It closes the client afterwards.
@@ -72,7 +53,7 @@ func (o *options) withClient(ctx context.Context, f func(context.Context, *clien
 	if err != nil {
 		return err
 	}
-	defer c.conn.Close()
+	defer c.Close()
 	if o.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, o.timeout)

@@ -34,7 +34,7 @@ func cordonCommand(o *options, unschedulable bool) *cobra.Command {
 }
 
 func setCordon(ctx context.Context, o *options, c *client, name, verb string, unschedulable bool) error {
-	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
+	r, err := c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
 		return objectRef{nodeKind, "", name}.wrapNotFound(err)
 	}
@@ -45,7 +45,7 @@ func setCordon(ctx context.Context, o *options, c *client, name, verb string, un
 	}
 	// The update carries the node's revision, so it fails if the node was modified concurrently.
 	n.Unschedulable = unschedulable
-	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
+	if _, err := c.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
 	}
 	fmt.Fprintf(o.env.Stdout, "node/%s %sed\n", name, verb)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
@@ -152,11 +153,11 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 				"--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n",
 				t.namespace, t.name)
 		}
-		r, err := c.pods.DeletePod(ctx,
+		r, err := c.Pods.DeletePod(ctx,
 			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
 	case nodeKind:
-		_, err := c.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
+		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
 		return "", err
 	}
 	r, err := t.kind.call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})
@@ -176,7 +177,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		if p.GetMeta().GetOwner().GetUid() != uid {
 			continue
 		}
-		_, err := c.pods.DeletePod(ctx,
+		_, err := c.Pods.DeletePod(ctx,
 			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
 		if err != nil && !isCode(err, codes.NotFound) {
 			return uid, err
@@ -202,13 +203,13 @@ func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) er
 	}
 	exists := false
 	return follow(ctx, c, t.kind, q, func(ch change) (bool, error) {
-		if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
+		if ch.what == api.Synced {
 			return !exists, nil
 		}
 		if uid != "" && ch.item.uid != uid {
 			return true, nil // the object has already been recreated
 		}
-		exists = ch.what != musterv1.ChangeType_CHANGE_TYPE_DELETED
+		exists = ch.what != api.Deleted
 		return !exists, nil
 	})
 }

@@ -72,7 +72,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		}
 		d.pod(object, probes)
 		if object.GetNode() == "" && object.GetMeta().GetDeleteTime() == nil {
-			fits, err := c.placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.namespace, Name: t.name})
+			fits, err := c.Placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.namespace, Name: t.name})
 			if err != nil && !isCode(err, codes.NotFound) && !isCode(err, codes.Unimplemented) {
 				return "", err
 			}
@@ -83,7 +83,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		used, err := c.usages.ListNodeUsages(ctx, &musterv1.ListNodeUsagesRequest{Name: t.name})
+		used, err := c.Usage.ListNodeUsages(ctx, &musterv1.ListNodeUsagesRequest{Name: t.name})
 		if err != nil && !isCode(err, codes.Unimplemented) {
 			return "", err
 		}
@@ -93,7 +93,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		}
 		d.node(object, pods, late)
 	case *musterv1.Service:
-		e, err := c.endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: t.namespace, Name: t.name})
+		e, err := c.Endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: t.namespace, Name: t.name})
 		if err != nil && !isCode(err, codes.NotFound) {
 			return "", err
 		}
@@ -123,11 +123,8 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 
 // probeStates returns the states of a pod's probes, keyed by "CONTAINER/KIND".
 func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
-	all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
-		r, err := c.probes.ListProbes(ctx,
-			&musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize, PageToken: token})
-		return r.GetProbes(), r.GetNextPageToken(), err
-	})
+	all, _, err := listPages[*musterv1.ProbeState](ctx, c,
+		&musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize})
 	by := map[string]*musterv1.ProbeState{}
 	for _, p := range all {
 		by[p.GetContainer()+"/"+probeKindName(p.GetKind())] = p

@@ -105,7 +105,7 @@ func (d *drain) cordon(ctx context.Context) error {
 	if d.flags.dryRun == "none" {
 		return setCordon(ctx, d.o, d.c, d.node, "cordon", true)
 	}
-	r, err := d.c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
+	r, err := d.c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
 	if err != nil {
 		return objectRef{nodeKind, "", d.node}.wrapNotFound(err)
 	}
@@ -140,7 +140,7 @@ func (d *drain) run(ctx context.Context) error {
 		now, err := d.evictAll(ctx)
 		if err == nil {
 			last = now
-		} else if ctx.Err() != nil || !retryable(err) || d.flags.dryRun != "none" {
+		} else if ctx.Err() != nil || !isCode(err, codes.Unavailable) || d.flags.dryRun != "none" {
 			return d.timedOut(ctx, last, err)
 		}
 		switch {
@@ -272,7 +272,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	if d.flags.grace >= 0 {
 		req.Grace = durationpb.New(time.Duration(d.flags.grace) * time.Second)
 	}
-	r, err := d.c.pods.EvictPod(ctx, req)
+	r, err := d.c.Pods.EvictPod(ctx, req)
 	why := reason.Of(err)
 	switch {
 	case err == nil:

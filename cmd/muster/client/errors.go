@@ -2,9 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
-	"io"
-	"slices"
 	"strings"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -35,12 +32,6 @@ func isImmutableError(err error) bool {
 		}
 	}
 	return found
-}
-
-// retryable reports whether err is a temporary failure of a read or watch.
-func retryable(err error) bool {
-	return errors.Is(err, io.EOF) || isCode(err, codes.Unavailable) ||
-		slices.Contains([]string{"WATCH_TOO_SLOW", "REVISION_COMPACTED"}, reason.Of(err))
 }
 
 // reportedIf returns [cli.ErrReported] if failed is true, and otherwise nil.

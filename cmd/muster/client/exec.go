@@ -67,7 +67,7 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 	if start.GetTty() {
 		start.Size = terminalSize(terminal)
 	}
-	stream, err := c.pods.ExecPod(ctx)
+	stream, err := c.Pods.ExecPod(ctx)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 		return o.execError(ctx, c, start, err)
 	}
 	if start.GetContainer() == "" {
-		p, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()})
+		p, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()})
 		if err == nil && len(p.GetPod().GetSpec().GetContainers()) > 1 {
 			fmt.Fprintf(o.env.Stderr, "using container %s; select another with -c\n", first.GetContainer())
 		}

@@ -112,7 +112,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 			return err
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			r := &imageRun{env: o.env, images: c.images, printer: p, nodes: nodes}
+			r := &imageRun{env: o.env, images: c.Images, printer: p, nodes: nodes}
 			if len(nodes) == 0 {
 				if err := r.findNodes(ctx, c); err != nil {
 					return err

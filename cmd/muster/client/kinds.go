@@ -8,7 +8,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
@@ -55,11 +57,9 @@ type query struct {
 
 // change is one event of a watch.
 type change struct {
-	what musterv1.ChangeType
-	// item is the changed object. It is empty for a SYNCED event, which marks the end of the initial list.
+	what api.EventType
+	// item is the changed object. It is empty for a Synced event, which marks the end of the initial list.
 	item item
-	// revision is the revision from which the watch can resume. It is 0 if the watch cannot be resumed.
-	revision int64
 }
 
 // objectType describes a TYPE argument of a command. It is either a kind that is declared in internal/kind, or one of the
@@ -72,11 +72,9 @@ type objectType struct {
 	short            []string
 	namespaced       bool
 	columns          []kind.Column
-	// declared is the kind's declaration in internal/kind. It is nil for the types in views.go, which instead set listFunc and
-	// optionally watchFunc.
-	declared  *kind.Kind
-	listFunc  func(context.Context, *client, query) ([]item, int64, error)
-	watchFunc func(context.Context, *client, query, int64) (func() (change, error), error)
+	// declared is the kind's declaration in internal/kind. It is nil for the types in views.go, which instead set listFunc.
+	declared *kind.Kind
+	listFunc func(context.Context, *client, query) ([]item, int64, error)
 }
 
 var kinds = append(each(kind.All(), func(k *kind.Kind) *objectType {
@@ -98,12 +96,12 @@ func typeOf(k *kind.Kind) *objectType {
 
 // supports reports whether the API has the standard method v for the type.
 func (k *objectType) supports(v kind.Verb) bool {
-	return k.declared != nil && k.declared.FullMethod(v) != "" || v == kind.Watch && k.watchFunc != nil
+	return k.declared != nil && k.declared.FullMethod(v) != "" || v == kind.Watch && k == probeKind
 }
 
 // call calls a standard API method, such as Get or Update. The type must be declared in internal/kind.
 func (k *objectType) call(ctx context.Context, c *client, v kind.Verb, req kind.Request) (kind.Response, error) {
-	return k.declared.Call(ctx, c.conn, v, req)
+	return k.declared.Call(ctx, c, v, req)
 }
 
 // item prepares an API object for printing. If the object is nil, it returns an empty item.
@@ -145,26 +143,6 @@ func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int6
 		items[i].kind = k
 	}
 	return items, revision, err
-}
-
-// watch starts watching the changes after the given revision. If the revision is 0, the watch first delivers the existing
-// objects. The returned function waits for the next change.
-func (k *objectType) watch(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
-	if k.declared == nil {
-		next, err := k.watchFunc(ctx, c, q, revision)
-		return func() (change, error) {
-			ch, err := next()
-			ch.item.kind = k
-			return ch, err
-		}, err
-	}
-	req := k.request(q)
-	req.Revision = revision
-	next, err := k.declared.Watch(ctx, c.conn, req)
-	return func() (change, error) {
-		r, err := next()
-		return change{what: r.Type, item: k.item(r.Object), revision: r.Revision}, err
-	}, err
 }
 
 // allKinds lists the types that "muster get all" shows.
@@ -272,33 +250,23 @@ func (e *notFoundError) Error() string {
 // GRPCStatus gives the error the code NotFound, like the API error that it replaces.
 func (e *notFoundError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
 
-// pages fetches each page of a list with the given function, and returns the objects of all pages.
-func pages[T any](list func(token string) (objects []T, next string, err error)) ([]T, error) {
-	var all []T
-	for token := ""; ; {
-		page, next, err := list(token)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page...)
-		if next == "" {
-			return all, nil
-		}
-		token = next
-	}
-}
-
 const pageSize = 1000
 
-// listAll returns the objects of all pages, and the newest revision among the pages.
+// listPages returns the objects of all pages of a List request, and the newest revision among the pages.
+func listPages[M proto.Message](ctx context.Context, c *client, req proto.Message) (objects []M, revision int64, err error) {
+	for page, err := range api.Pages[M](ctx, c, req) {
+		if err != nil {
+			return nil, 0, err
+		}
+		objects, revision = append(objects, page.Objects...), max(revision, page.Revision)
+	}
+	return objects, revision, nil
+}
+
+// listAll is like listPages, for a kind that is declared in internal/kind.
 func listAll[M kind.Message](ctx context.Context, c *client, k *kind.Kind, req kind.Request) (objects []M, revision int64, err error) {
-	objects, err = pages(func(token string) ([]M, string, error) {
-		req.PageSize, req.PageToken = pageSize, token
-		r, err := k.Call(ctx, c.conn, kind.List, req)
-		revision = max(revision, r.Revision)
-		return each(r.Objects, func(m kind.Message) M { return m.(M) }), r.NextPageToken, err
-	})
-	return objects, revision, err
+	req.PageSize = pageSize
+	return listPages[M](ctx, c, k.RequestMessage(kind.List, req))
 }
 
 func listPods(ctx context.Context, c *client, req kind.Request) ([]*musterv1.Pod, int64, error) {

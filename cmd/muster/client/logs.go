@@ -36,7 +36,7 @@ func logsCommand(o *options) *cobra.Command {
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Name = o.namespace, name
-			stream, err := c.pods.ReadPodLogs(ctx, req)
+			stream, err := c.Pods.ReadPodLogs(ctx, req)
 			if err == nil {
 				err = copyData(o.env.Stdout, stream)
 			}

@@ -22,11 +22,11 @@ A pod with restartPolicy Never that may have started does not move. On a lost no
 		Example: `  muster move web
   muster move web --accept-risk   # only if you know that the old instance is dead`,
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
-			if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
+			if _, err := c.Pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
 				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 			}
 			result := "moving"
-			if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
+			if r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
 				result = "has restartPolicy Never: it moves only if it has certainly not started, and fails otherwise"
 			}
 			fmt.Fprintf(o.env.Stdout, "pod/%s %s\n", name, result)

@@ -366,7 +366,7 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := f.client.pods.PortForwardPod(ctx)
+	stream, err := f.client.Pods.PortForwardPod(ctx)
 	if err != nil {
 		return err
 	}

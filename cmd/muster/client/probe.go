@@ -47,7 +47,7 @@ earlier nodes. If the agent is away, show the last 10 changes of each verdict, w
 
 // probeHistory prints the attempts from the pod's agent, and the stored changes that these attempts can't show.
 func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.ListProbeResultsRequest, onlyChanges bool) error {
-	stored, err := c.probes.ListVerdictChanges(ctx,
+	stored, err := c.Probes.ListVerdictChanges(ctx,
 		&musterv1.ListVerdictChangesRequest{Namespace: req.GetNamespace(), Pod: req.GetPod(), Container: req.GetContainer(), Kind: req.GetKind()})
 	if err != nil {
 		return err
@@ -55,7 +55,7 @@ func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.List
 	if onlyChanges {
 		return printChanges(o, stored.GetChanges())
 	}
-	r, err := c.probes.ListProbeResults(ctx, req)
+	r, err := c.Probes.ListProbeResults(ctx, req)
 	if reason.Of(err) == reason.NodeUnreachable {
 		fmt.Fprintf(o.env.Stderr, "note: single attempts are not available (%v); showing the stored changes\n", err)
 		return printChanges(o, stored.GetChanges())

@@ -106,7 +106,7 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 	var all []lintWarning
 	for _, name := range names {
 		t := objectRef{podKind, o.namespace, name}
-		r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
+		r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
 			return t.wrapNotFound(err)
 		}
@@ -180,7 +180,7 @@ func fetchOutputs(ctx context.Context, c *client, pod objectRef, states map[stri
 		if s.GetKind() != musterv1.ProbeKind_PROBE_KIND_LIVENESS || s.GetLast() == nil || s.GetLast().GetOutput() != "" {
 			continue
 		}
-		r, err := c.probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{
+		r, err := c.Probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{
 			Namespace: pod.namespace, Pod: pod.name, Container: s.GetContainer(), Kind: s.GetKind(), Limit: 1,
 		})
 		if err != nil {

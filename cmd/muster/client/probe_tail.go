@@ -34,7 +34,7 @@ the stream. If the output is read too slowly, attempts are dropped and their num
 }
 
 func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchProbeResultsRequest) error {
-	stream, err := c.probes.WatchProbeResults(ctx, req)
+	stream, err := c.Probes.WatchProbeResults(ctx, req)
 	if err != nil {
 		return err
 	}

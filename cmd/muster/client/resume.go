@@ -23,7 +23,7 @@ one at a time, each after the previous one is live or the restart window has pas
 				return resumeRestarts(cmd.Context(), o, args)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
+				if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
 					return err
 				}
 				fmt.Fprintln(o.env.Stdout, "failover resumed")
@@ -43,7 +43,7 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		for _, name := range names {
-			if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
+			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
 				return objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 			}
 			fmt.Fprintf(o.env.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
@@ -130,9 +131,9 @@ func rolloutStatus(ctx context.Context, o *options, c *client, name string, watc
 	printed := ""
 	err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
 		switch ch.what {
-		case musterv1.ChangeType_CHANGE_TYPE_DELETED:
+		case api.Deleted:
 			return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
-		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
+		case api.Synced:
 			if latest == nil {
 				return false, deploymentKind.notFound(o.namespace, name)
 			}
@@ -159,7 +160,7 @@ func rolloutStatus(ctx context.Context, o *options, c *client, name string, watc
 }
 
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
-	r, err := c.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name})
+	r, err := c.Deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name})
 	if err != nil {
 		return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 	}

@@ -70,7 +70,7 @@ func saveSnapshot(ctx context.Context, c *client, path string, force bool) (s *s
 func receiveSnapshot(ctx context.Context, c *client, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.cluster.SaveSnapshot(ctx, &musterv1.SaveSnapshotRequest{})
+	stream, err := c.Cluster.SaveSnapshot(ctx, &musterv1.SaveSnapshotRequest{})
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ func statusCommand(o *options) *cobra.Command {
 		Use: "status", Args: cobra.NoArgs, Short: "Show the health of the cluster",
 		Example: "  muster status\n  muster status -o jsonpath='{.nodes}'",
 		RunE: o.run(func(ctx context.Context, c *client, _ []string) error {
-			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+			s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 			if err != nil {
 				return err
 			}

@@ -105,7 +105,7 @@ func parseTaint(word string) (taintChange, error) {
 }
 
 func setTaints(ctx context.Context, o *options, c *client, name string, changes []taintChange, overwrite bool) error {
-	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
+	r, err := c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
 		return objectRef{nodeKind, "", name}.wrapNotFound(err)
 	}
@@ -120,7 +120,7 @@ func setTaints(ctx context.Context, o *options, c *client, name string, changes 
 	}
 	// The update carries the node's revision, so it fails if the node was modified concurrently.
 	n.Taints = wire.TaintsToProto(taints)
-	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
+	if _, err := c.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
 	}
 	fmt.Fprintf(o.env.Stdout, "node/%s %s\n", name, done)

@@ -30,7 +30,7 @@ func tokenCommand(o *options) *cobra.Command {
 				return cli.Usagef("--uses %d: want 1 to 1000", uses)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(ttl), Uses: uses})
+				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(ttl), Uses: uses})
 				if err != nil {
 					return err
 				}
@@ -52,7 +52,7 @@ func tokenCommand(o *options) *cobra.Command {
 		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
 		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
 		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
-			_, err := c.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
+			_, err := c.Cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
 			if reason.Of(err) == reason.NotFound {
 				return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
 			}
@@ -69,7 +69,7 @@ func tokenCommand(o *options) *cobra.Command {
 }
 
 func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
-	r, err := c.cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
+	r, err := c.Cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}

@@ -114,10 +114,7 @@ func topPodsCommand(o *options) *cobra.Command {
 
 func topPods(ctx context.Context, o *options, c *client, t *topFlags, name string) error {
 	filter := &musterv1.PodFilter{Namespace: o.topNamespace(), Name: name, LabelSelector: o.selector}
-	pods, err := pages(func(token string) ([]*musterv1.PodUsage, string, error) {
-		r, err := c.usages.ListPodUsages(ctx, &musterv1.ListPodUsagesRequest{Filter: filter, PageSize: pageSize, PageToken: token})
-		return r.GetPods(), r.GetNextPageToken(), err
-	})
+	pods, _, err := listPages[*musterv1.PodUsage](ctx, c, &musterv1.ListPodUsagesRequest{Filter: filter, PageSize: pageSize})
 	if err != nil {
 		return err
 	}
@@ -175,11 +172,8 @@ SUPERVISORS are muster's share. PROBES counts the attempts of the last 15 second
 }
 
 func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name string) error {
-	nodes, err := pages(func(token string) ([]*musterv1.NodeUsage, string, error) {
-		r, err := c.usages.ListNodeUsages(ctx,
-			&musterv1.ListNodeUsagesRequest{LabelSelector: o.selector, Name: name, PageSize: pageSize, PageToken: token})
-		return r.GetNodes(), r.GetNextPageToken(), err
-	})
+	nodes, _, err := listPages[*musterv1.NodeUsage](ctx, c,
+		&musterv1.ListNodeUsagesRequest{LabelSelector: o.selector, Name: name, PageSize: pageSize})
 	if err != nil {
 		return err
 	}
@@ -234,10 +228,8 @@ charged to their container. Network probes run in the agent and are not measured
 }
 
 func listProbeUsages(ctx context.Context, c *client, filter *musterv1.ProbeFilter) ([]*musterv1.ProbeUsage, error) {
-	return pages(func(token string) ([]*musterv1.ProbeUsage, string, error) {
-		r, err := c.usages.ListProbeUsages(ctx, &musterv1.ListProbeUsagesRequest{Filter: filter, PageSize: pageSize, PageToken: token})
-		return r.GetProbes(), r.GetNextPageToken(), err
-	})
+	all, _, err := listPages[*musterv1.ProbeUsage](ctx, c, &musterv1.ListProbeUsagesRequest{Filter: filter, PageSize: pageSize})
+	return all, err
 }
 
 func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name string) error {

@@ -32,7 +32,7 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) (err error) {
 	if !clientOnly {
 		o.timeout = cmp.Or(o.timeout, 5*time.Second)
 		err = o.withClient(ctx, func(ctx context.Context, c *client) error {
-			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+			s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 			server = s.GetVersion()
 			return err
 		})

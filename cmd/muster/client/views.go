@@ -18,7 +18,7 @@ var memberKind = &objectType{
 	title: "Member", singular: "member", plural: "members",
 	columns: []kind.Column{{Name: "NAME"}, {Name: "STATE"}, {Name: "ROLE"}, {Name: "ADDRESS"}, {Name: "SINCE"}, {Name: "BOOT ID", Wide: true}},
 	listFunc: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		r, err := c.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{})
+		r, err := c.Cluster.ListMembers(ctx, &musterv1.ListMembersRequest{})
 		return slices.DeleteFunc(each(r.GetMembers(), memberItem), func(i item) bool { return q.name != "" && i.name != q.name }), 0, err
 	},
 }
@@ -39,18 +39,8 @@ var probeKind = &objectType{
 		{Name: "RUN", Wide: true}, {Name: "PERIOD", Wide: true}, {Name: "NODE", Wide: true}, {Name: "LAST"},
 	},
 	listFunc: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
-			r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: probeFilter(q), PageSize: pageSize, PageToken: token})
-			return r.GetProbes(), r.GetNextPageToken(), err
-		})
+		all, _, err := listPages[*musterv1.ProbeState](ctx, c, &musterv1.ListProbesRequest{Filter: probeFilter(q), PageSize: pageSize})
 		return each(all, probeItem), 0, err
-	},
-	watchFunc: func(ctx context.Context, c *client, q query, _ int64) (func() (change, error), error) {
-		s, err := c.probes.WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: probeFilter(q)})
-		return func() (change, error) {
-			m, err := s.Recv()
-			return change{what: m.GetType(), item: probeItem(m.GetProbe())}, err
-		}, err
 	},
 }
 
@@ -113,7 +103,7 @@ var failoverKind = &objectType{
 		{Name: "ID", Wide: true},
 	},
 	listFunc: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		r, err := c.cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{Namespace: q.namespace, Pod: q.name})
+		r, err := c.Cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{Namespace: q.namespace, Pod: q.name})
 		return each(r.GetFailovers(), failoverItem), 0, err
 	},
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -266,7 +266,7 @@ func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *ordere
 		return nil
 	}
 	err := follow(ctx, c, g.kind, g.query, func(ch change) (bool, error) {
-		if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
+		if ch.what == api.Synced {
 			g.synced(w, out)
 			return w.once || g.over(), nil
 		}
@@ -284,7 +284,7 @@ func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
 	uid, selected := g.pending[t]
-	deleted := ch.what == musterv1.ChangeType_CHANGE_TYPE_DELETED
+	deleted := ch.what == api.Deleted
 	if !deleted && g.any {
 		g.any = false
 		out.add(t)

@@ -1,21 +1,19 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *printer, objects []objectName) error {
@@ -56,7 +54,7 @@ type watcher struct {
 }
 
 func (w *watcher) handle(ch change) error {
-	if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
+	if ch.what == api.Synced {
 		w.synced = true
 		return w.printInitial()
 	}
@@ -66,7 +64,7 @@ func (w *watcher) handle(ch change) error {
 	}
 	id := ch.item.id()
 	had := w.known[id]
-	if ch.what == musterv1.ChangeType_CHANGE_TYPE_DELETED || !ok {
+	if ch.what == api.Deleted || !ok {
 		delete(w.known, id)
 	} else {
 		w.known[id] = true
@@ -102,102 +100,45 @@ func (w *watcher) printInitial() error {
 	return nil
 }
 
-const (
-	// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
-	reconnectTimeout = time.Minute
-	// The delay before a watch reconnects starts at minBackoff and doubles up to maxBackoff.
-	minBackoff, maxBackoff = 100 * time.Millisecond, 5 * time.Second
-)
+// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
+const reconnectTimeout = time.Minute
 
-// follow watches objects and calls the function handle for each change. It stops when that function returns true or an error,
-// when ctx is canceled, or when the coordinator has been unreachable for reconnectTimeout.
-//
-// If the watch breaks, it resumes at its last revision. If that revision has been compacted, the watch lists all objects again.
-// An unchanged object may therefore be reported twice.
-func follow(ctx context.Context, c *client, k *objectType, q query, handle func(change) (done bool, err error)) error {
-	revision, synced := int64(0), false
-	lastContact := time.Now()
-	known := map[string]item{}
-	gone := func(id string) (done bool, err error) {
-		was, ok := known[id]
-		if !ok { // a resumed watch may report the deletion of an unknown object
-			return false, nil
-		}
-		delete(known, id)
-		// Pass the last known version of the object, because a deletion event may contain only its name.
-		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was})
+// follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
+// that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
+// is complete, or later for reconnectTimeout.
+func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q query, handle func(change) (done bool, err error)) error {
+	var req proto.Message = &musterv1.WatchProbesRequest{Filter: probeFilter(q)}
+	if k != probeKind {
+		req = k.declared.RequestMessage(kind.Watch, k.request(q))
 	}
-	for pause := minBackoff; ; {
-		missing := maps.Clone(known) // known objects that the new watch has not reported yet
-		open, err := followOnce(ctx, c, k, q, revision, func(ch change) (bool, error) {
-			lastContact, pause = time.Now(), minBackoff
-			revision = max(revision, ch.revision)
-			switch ch.what {
-			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
-				if synced {
-					if k == probeKind { // do not report missing probes as deleted: a restarted coordinator may not know them yet
-						clear(missing)
-					}
-					for _, id := range slices.Sorted(maps.Keys(missing)) {
-						if done, err := gone(id); done || err != nil {
-							return done, err
-						}
-					}
-					return false, nil
-				}
-				synced = true
-			case musterv1.ChangeType_CHANGE_TYPE_DELETED:
-				return gone(ch.item.id())
-			default:
-				known[ch.item.id()] = ch.item
-				delete(missing, ch.item.id())
-			}
-			return handle(ch)
-		})
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if isCode(err, codes.DeadlineExceeded) { // the deadline expired on the server before it expired here
-			return context.DeadlineExceeded
-		}
-		// A watch that stayed open for longer than maxBackoff was working, even if it received no changes. So reset the backoff.
-		if open > maxBackoff {
-			lastContact, pause = time.Now(), minBackoff
-		}
-		if !retryable(err) || time.Since(lastContact) > reconnectTimeout || !synced {
+	synced, lost := false, time.Time{}
+	for e, err := range api.Watch[proto.Message](ctx, conn, req) {
+		if err != nil {
 			return err
 		}
-		if reason.Of(err) == "REVISION_COMPACTED" {
-			revision = 0
+		ch := change{what: e.Type}
+		switch object := e.Object.(type) {
+		case *musterv1.ProbeState:
+			ch.item = probeItem(object)
+			ch.item.kind = k
+		case kind.Message:
+			ch.item = k.item(object)
 		}
-		if !wake.Sleep(ctx, pause/2+rand.N(pause/2)) {
-			return ctx.Err()
-		}
-		pause = min(2*pause, maxBackoff)
-	}
-}
-
-// followOnce runs a single watch, without retries, and returns how long it was open. The error is nil if the callback ended the
-// watch by returning true.
-func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64,
-	handle func(change) (bool, error)) (open time.Duration, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	next, err := k.watch(ctx, c, q, revision)
-	if err != nil {
-		return 0, err
-	}
-	began := time.Now()
-	for {
-		ch, err := next()
-		if err != nil {
-			return time.Since(began), err
+		switch e.Type {
+		case api.Disconnected:
+			if lost = cmp.Or(lost, time.Now()); !synced || time.Since(lost) > reconnectTimeout {
+				return e.Err
+			}
+			continue
+		case api.Synced:
+			if lost = (time.Time{}); synced {
+				continue
+			}
+			synced = true
 		}
 		if done, err := handle(ch); done || err != nil {
-			return time.Since(began), err
+			return err
 		}
 	}
+	return nil
 }

@@ -3,96 +3,71 @@ package client
 import (
 	"context"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	api "github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// streamed returns an objectType whose watches are fake. Each argument lists the steps of one watch: an event such as "ADDED web
-// uid-1", or a pause such as "QUIET 1h". A watch breaks after its last step. When all arguments are used up, new watches fail.
-func streamed(streams ...[]string) *objectType {
-	away := status.Error(codes.Unavailable, "the coordinator is away")
-	return &objectType{watchFunc: func(context.Context, *client, query, int64) (func() (change, error), error) {
-		if len(streams) == 0 {
-			return nil, away
-		}
-		left := streams[0]
-		streams = streams[1:]
-		return func() (change, error) {
-			if len(left) > 0 && strings.HasPrefix(left[0], "QUIET") {
-				d, err := time.ParseDuration(strings.Fields(left[0])[1])
-				if err != nil {
-					return change{}, err
-				}
-				time.Sleep(d)
-				left = left[1:]
-			}
-			if len(left) == 0 {
-				return change{}, away
-			}
-			words := append(strings.Fields(left[0]), "", "")
-			left = left[1:]
-			return change{
-				what: musterv1.ChangeType(musterv1.ChangeType_value["CHANGE_TYPE_"+words[0]]), item: item{name: words[1], uid: words[2]},
-			}, nil
-		}, nil
-	}}
+// flakyServer serves a number of probe watches. Each has an empty list, and breaks after an hour. Later watches fail at once.
+type flakyServer struct {
+	grpc.ClientConnInterface
+	grpc.ClientStream
+	watches int
+	synced  bool
 }
 
-// followed calls follow and returns the watch events as text. It stops after the given event.
-func followed(t *testing.T, k *objectType, last string) (events []string) {
-	t.Helper()
+var errAway = status.Error(codes.Unavailable, "the coordinator is away")
+
+func (s *flakyServer) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	if s.watches == 0 {
+		return nil, errAway
+	}
+	s.watches, s.synced = s.watches-1, false
+	return s, nil
+}
+
+func (s *flakyServer) Context() context.Context { return context.Background() }
+func (s *flakyServer) SendMsg(any) error        { return nil }
+func (s *flakyServer) CloseSend() error         { return nil }
+
+func (s *flakyServer) RecvMsg(m any) error {
+	if s.synced {
+		time.Sleep(time.Hour)
+		return errAway
+	}
+	m.(*musterv1.WatchProbesResponse).Type, s.synced = musterv1.ChangeType_CHANGE_TYPE_SYNCED, true
+	return nil
+}
+
+func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		err := follow(t.Context(), nil, k, query{}, func(ch change) (bool, error) {
-			words := strings.TrimPrefix(ch.what.String(), "CHANGE_TYPE_") + " " + ch.item.name + " " + ch.item.uid
-			events = append(events, strings.TrimSpace(words))
-			return events[len(events)-1] == last, nil
+		began := time.Now()
+		var got []api.EventType
+		err := follow(t.Context(), &flakyServer{watches: 3}, probeKind, query{}, func(ch change) (bool, error) {
+			got = append(got, ch.what)
+			return false, nil
 		})
-		if err != nil {
-			t.Errorf("after %q: %v", events, err)
+		if took := time.Since(began) - 3*time.Hour; !isCode(err, codes.Unavailable) || took < time.Minute || took > time.Minute+5*time.Second {
+			t.Errorf("after %v: %v", took, err)
+		}
+		if !slices.Equal(got, []api.EventType{api.Synced}) {
+			t.Errorf("events %q, want one end of the initial list", got)
 		}
 	})
-	return events
 }
 
-func TestFollowIgnoresDeletionOfUnknownObjects(t *testing.T) {
-	got := followed(t, streamed([]string{"ADDED web 1", "SYNCED"}, []string{"DELETED other", "DELETED web"}), "DELETED web 1")
-	if want := []string{"ADDED web 1", "SYNCED", "DELETED web 1"}; !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-func TestFollowReportsMissedDeletionsAfterRelist(t *testing.T) {
-	got := followed(t, streamed([]string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED"},
-		[]string{"ADDED db 1"}, []string{"ADDED job 2", "SYNCED"}), "DELETED web 3")
-	if want := []string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED", "ADDED db 1", "ADDED job 2",
-		"DELETED db 1", "DELETED web 3"}; !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-func TestIdleWatchSurvivesCoordinatorRestart(t *testing.T) {
-	got := followed(t, streamed([]string{"SYNCED", "QUIET 1h"}, []string{"QUIET 1h"}, []string{"ADDED web 1"}), "ADDED web 1")
-	if want := []string{"SYNCED", "ADDED web 1"}; !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-func TestWatchGivesUpAfterOneMinute(t *testing.T) {
+func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		refused := make([][]string, 1000)
 		began := time.Now()
-		err := follow(t.Context(), nil, streamed(append([][]string{{"SYNCED", "QUIET 1h"}}, refused...)...),
-			query{}, func(change) (bool, error) { return false, nil })
-		if took := time.Since(began) - time.Hour; !isCode(err, codes.Unavailable) ||
-			took < reconnectTimeout || took > reconnectTimeout+maxBackoff {
-			t.Errorf("after %v: %v", took, err)
+		if err := follow(t.Context(), &flakyServer{}, probeKind, query{}, nil); !isCode(err, codes.Unavailable) || time.Since(began) != 0 {
+			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
 }

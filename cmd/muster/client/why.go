@@ -25,7 +25,7 @@ func whyCommand(o *options) *cobra.Command {
 pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.`,
 		Example: "  muster why web\n  muster why web -c main -o json",
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
-			r, err := c.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
+			r, err := c.Pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
 				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 			}
