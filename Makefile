@@ -124,15 +124,18 @@ fmt: ## format the code
 	$(lint) fmt
 
 .PHONY: gen
-gen: ## generate gen/ from proto/, then the deep copies in internal/spec and the converters in internal/wire
+gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copies in internal/spec and the converters in internal/wire
 	go run ./internal/kind/protogen proto/muster/v1 internal/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
+	image=$$(mktemp) && trap 'rm -f "$$image"' EXIT && $(buf) build -o - >"$$image" && \
+		go run ./internal/tools/apidoc <"$$image" >docs/api-reference.md
 	$(goverter) gen ./internal/spec ./internal/wire
 
 .PHONY: gen-check
 gen-check: ## fail if generated code is out of date
-	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cp -R Makefile go.mod go.sum buf.yaml internal proto "$$dir" && \
-		$(MAKE) -s -C "$$dir" gen && diff -r "$$dir/gen" gen && diff -r "$$dir/internal" internal && diff -r "$$dir/proto" proto || \
+	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cp -R Makefile go.mod go.sum buf.yaml internal proto "$$dir" && mkdir "$$dir/docs" && \
+		$(MAKE) -s -C "$$dir" gen && diff -r "$$dir/gen" gen && diff -r "$$dir/internal" internal && diff -r "$$dir/proto" proto && \
+		diff "$$dir/docs/api-reference.md" docs/api-reference.md || \
 		{ echo 'generated code is out of date: run "make gen"' >&2; exit 1; }
 
 .PHONY: proto-check

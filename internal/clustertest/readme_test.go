@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/agent/image/imagetest"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dirtree"
 )
@@ -24,7 +23,11 @@ import (
 func root() string { return cmp.Or(os.Getenv("MUSTER_ROOT"), filepath.Join("..", "..")) }
 
 // example is a command from a "console" block of a document, with the output that the document shows.
-type example struct{ command, output string }
+type example struct {
+	command, output string
+	// then is the command from a comment "# then: COMMAND". The reader runs it in another terminal.
+	then string
+}
 
 // readExamples returns the examples of a document. It replaces 8080 with the given port, because parallel tests may be using port 8080.
 func readExamples(t *testing.T, document, port string) (all []example) {
@@ -35,11 +38,12 @@ func readExamples(t *testing.T, document, port string) (all []example) {
 	for _, block := range regexp.MustCompile("(?s)```console(\n.*?)\n```").FindAllStringSubmatch(string(text), -1) {
 		for _, entry := range strings.Split(strings.ReplaceAll(block[1], "8080", port), "\n$ ")[1:] {
 			command, output, _ := strings.Cut(entry, "\n")
+			_, then, _ := strings.Cut(command, " # then: ")
 			command, _, _ = strings.Cut(command, " #")
 			if input, rest, ok := strings.Cut(output, "\nEOF\n"); ok {
 				command, output = command+"\n"+input+"\nEOF", rest
 			}
-			all = append(all, example{strings.TrimSpace(command), output})
+			all = append(all, example{strings.TrimSpace(command), output, then})
 		}
 	}
 	if len(all) < 10 {
@@ -141,9 +145,11 @@ func (s *shell) eventually(what string, done func() bool) {
 	}
 }
 
-func (s *shell) startDev() {
+// startDev starts "muster dev", and returns the address of its API.
+func (s *shell) startDev() string {
 	output := s.start("muster dev --ports free")
 	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
+	return regexp.MustCompile(`listen=(\S+)`).FindStringSubmatch(output())[1]
 }
 
 // cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The command
@@ -162,26 +168,63 @@ func (s *shell) portServesHTTP() bool {
 	return err == nil && r.Body.Close() == nil
 }
 
-// importAsNginx imports an image of the sample web server, and gives it the name of the nginx image that the README uses. Tests
-// can't pull the real image, because they can't reach public registries.
-func (s *shell) importAsNginx() {
-	program, err := os.ReadFile(filepath.Join(s.dir, "bin/sample"))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	image := imagetest.Image(s.t, imagetest.Config{User: "101", Cmd: []string{"/sample", "web"}, Env: []string{"PORT=" + s.port}},
-		imagetest.Layer(s.t, imagetest.File{Name: "sample", Mode: 0o755, Content: string(program)}))
-	archive := imagetest.Archive(s.t, "nginxinc/nginx-unprivileged:stable", image)
-	if err := os.WriteFile(filepath.Join(s.dir, "nginx.tar"), archive, 0o600); err != nil {
-		s.t.Fatal(err)
-	}
-	s.run("muster image import nginx.tar")
-}
-
 // stableWords normalizes the parts of an output that vary between runs. It collapses white space, and replaces each word that
 // contains a digit with "#".
 func stableWords(output string) string {
 	return strings.Join(strings.Fields(regexp.MustCompile(`\S*\d\S*`).ReplaceAllString(output, "#")), " ")
+}
+
+// shows reports whether an output is the one in a document, in which "…" stands for any text.
+func shows(output, document string) bool {
+	pattern := regexp.MustCompile(` ?… ?`).ReplaceAllString(regexp.QuoteMeta(stableWords(document)), ".*")
+	return regexp.MustCompile("^" + pattern + "$").MatchString(stableWords(output))
+}
+
+// check runs an example's command and compares the output. If the document ends the output with "^C", the command runs until it has
+// printed that output.
+func (s *shell) check(e example) {
+	s.t.Helper()
+	want, endless := strings.CutSuffix(e.output, "\n^C")
+	if !endless {
+		if got := s.run(e.command); !shows(got, want) {
+			s.t.Errorf("$ %s\n%s\nthe document shows:\n%s", e.command, got, want)
+		}
+		return
+	}
+	log, err := os.CreateTemp(s.dir, "log")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer log.Close()
+	cmd := s.command(context.Background(), e.command)
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		s.t.Fatal(err)
+	}
+	output := func() string {
+		text, _ := os.ReadFile(log.Name())
+		return string(text)
+	}
+	defer func() {
+		syscall.Kill(-cmd.Process.Pid, syscall.SIGINT)
+		defer time.AfterFunc(10*time.Second, func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }).Stop()
+		cmd.Wait()
+		s.t.Logf("$ %s\n%s", e.command, output())
+	}()
+	if e.then != "" {
+		s.eventually("the end of the list", func() bool { return strings.Contains(strings.ToLower(output()), "synced") })
+		s.run(e.then)
+	}
+	s.eventually("this output:\n"+want, func() bool { return shows(output(), want) })
+}
+
+// installed reports whether a shell command succeeds that tests for tools. In CI, a missing tool fails the test.
+func (s *shell) installed(test string) bool {
+	out, err := s.command(s.t.Context(), test).CombinedOutput()
+	if err != nil && os.Getenv("CI") != "" {
+		s.t.Fatalf("%s: %v: run make tools-ci\n%s", test, err, out)
+	}
+	return err == nil
 }
 
 func TestREADMECommandsPrintWhatItShows(t *testing.T) {
@@ -189,15 +232,24 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, "18471")
 	servers := &Cluster{t: t, Dir: filepath.Join(s.dir, "servers")}
-	var token string
+	var token, address string
 	for _, e := range readExamples(t, "README.md", s.port) {
 		switch line := strings.ReplaceAll(e.command, "/var/lib/muster", servers.Dir); {
 		case line == "muster dev":
-			s.startDev()
-			s.importAsNginx()
+			address = s.startDev()
+		case strings.HasPrefix(line, "sleep"): // the next command is retried instead
 		case strings.HasPrefix(line, "muster get"):
-			s.eventually("the web server", s.portServesHTTP)
-			s.eventually("this output:\n"+e.output, func() bool { return stableWords(s.run(line)) == stableWords(e.output) })
+			s.eventually("this output:\n"+e.output, func() bool { return shows(s.run(line), e.output) })
+		case strings.HasPrefix(line, "grpcurl"):
+			t.Run("grpcurl", func(t *testing.T) {
+				s := &shell{t, s.dir, s.env, s.port}
+				if !s.installed("command -v grpcurl") {
+					t.Skip("grpcurl is not installed")
+				}
+				s.check(example{command: strings.ReplaceAll(line, "127.0.0.1:7700", address), output: e.output})
+			})
+		case strings.HasPrefix(line, "muster loadtest"):
+			s.check(example{command: line + " --duration 1s --warmup 1s --targets 50", output: e.output})
 		case strings.HasPrefix(line, "muster coordinator"):
 			s.cleanUpLater(servers.Dir)
 			s.start(line + " " + strings.Join(anyPorts["coordinator"], " "))
@@ -209,9 +261,7 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 			s.start(line + " " + strings.Join(anyPorts["agent"], " "))
 			s.eventually("the node", func() bool { return strings.Contains(s.run("muster get nodes"), " Ready") })
 		default:
-			if got := s.run(line); stableWords(got) != stableWords(e.output) {
-				t.Errorf("$ %s\n%s\nthe README shows:\n%s", line, got, e.output)
-			}
+			s.check(example{command: line, output: e.output})
 		}
 	}
 }

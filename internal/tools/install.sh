@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, redis for the shop example, Prometheus for the alert rules, and Chromium to open load tests' reports.
+# nft to list rules, redis for the shop example, Prometheus for the alert rules, Chromium to open load tests' reports,
+# and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -14,6 +15,19 @@ need busybox busybox-static
 need redis-server redis-server
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus
+need protoc protobuf-compiler
+need grpc_python_plugin protobuf-compiler-grpc
+[ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
+/usr/bin/python3 -c 'import grpc, google.protobuf' 2>/dev/null || packages="$packages python3-grpcio python3-protobuf"
+# Debian has no grpcurl. conda-forge's build saves the time to compile it.
+if ! command -v grpcurl >/dev/null 2>&1; then
+	if command -v micromamba >/dev/null 2>&1; then
+		micromamba create -q -y -p /usr/local/lib/grpcurl -c conda-forge grpcurl=1.9.3
+		ln -sf /usr/local/lib/grpcurl/bin/grpcurl /usr/local/bin/grpcurl
+	else
+		GOBIN=/usr/local/bin go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3
+	fi
+fi
 [ -n "$packages" ] || exit 0
 apt-get update -q
 # Debian starts a server when it is installed, unless policy-rc.d forbids it. The tests start their own servers.
