@@ -65,7 +65,7 @@ func TestMain(m *testing.M) {
 var probes = []*musterv1.ProbeState{
 	{
 		Pod: &musterv1.ObjectReference{Name: "db"}, Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE,
-		Last: &musterv1.ProbeAttempt{Output: "connection refused"},
+		Cause: &musterv1.ProbeAttempt{Output: "connection refused"},
 	},
 	{Pod: &musterv1.ObjectReference{Name: "web"}, Verdict: musterv1.ProbeResult_PROBE_RESULT_SUCCESS},
 }

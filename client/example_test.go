@@ -22,7 +22,7 @@ func Example() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(probe.GetPod().GetName(), probe.GetLast().GetOutput())
+		fmt.Println(probe.GetPod().GetName(), probe.GetCause().GetOutput())
 	}
 	// Output: db connection refused
 }

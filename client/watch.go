@@ -297,6 +297,6 @@ func withoutAttempts(object proto.Message) proto.Message {
 		return object
 	}
 	p = proto.CloneOf(p)
-	p.Last, p.RunLength = nil, 0
+	p.Last, p.Recent, p.RunLength = nil, nil, 0
 	return p
 }
