@@ -34,7 +34,9 @@ func main() {
 	files := slices.DeleteFunc(plugin.Files, func(f *protogen.File) bool { return f.Desc.Package() != "muster.v1" })
 	slices.SortFunc(files, func(a, b *protogen.File) int { return strings.Compare(a.Desc.Path(), b.Desc.Path()) })
 	check(template.Must(template.New("").Funcs(template.FuncMap{
-		"text":  func(c protogen.CommentSet) string { return cell.Replace(strings.Join(strings.Fields(string(c.Leading)), " ")) },
+		"text": func(c protogen.CommentSet) string {
+			return cell.Replace(strings.Join(strings.Fields(string(c.Leading)), " "))
+		},
 		"lower": strings.ToLower,
 	}).Parse(reference)).Execute(os.Stdout, files))
 }
