@@ -51,8 +51,10 @@ type Runtime interface {
 	// the container have exited. It returns immediately if the container has already exited. A second call can shorten the grace
 	// period.
 	StopContainer(ctx context.Context, id ContainerID, grace time.Duration) error
-	// RemovePod kills the pod's remaining processes, waits for them to exit, and deletes its state and logs. It returns nil for
-	// an unknown pod.
+	// StopPod kills the pod's remaining processes, waits for them to exit, and deletes its sandbox. It retains the pod's volumes
+	// and the log of each container's newest instance, for the next EnsurePod. It returns nil for an unknown pod.
+	StopPod(ctx context.Context, pod PodRef) error
+	// RemovePod is like StopPod, but also deletes the volumes and logs, including those that an earlier StopPod has retained.
 	RemovePod(ctx context.Context, pod PodRef) error
 	// Exec runs a command inside a running container and waits for it.
 	Exec(ctx context.Context, id ContainerID, cmd ExecConfig) (ExecResult, error)
@@ -173,8 +175,11 @@ type PodConfig struct {
 	UserNamespace bool
 	// Resolv is the content of the pod's /etc/resolv.conf. If it is empty, the node's configuration is used.
 	Resolv string
-	// Volumes are directories that live as long as the sandbox; containers mount them by name.
+	// Volumes are directories that containers mount by name.
 	Volumes []PodVolume
+	// Inherit lets the sandbox take over the retained volumes and logs of an earlier epoch. Otherwise it takes over only those of
+	// its own epoch.
+	Inherit bool
 	// Limits apply to the pod's cgroup. Each limit is the sum of the containers' limits. It is zero if any container lacks that limit.
 	Limits Limits
 }
@@ -188,12 +193,14 @@ type File struct {
 	Mode fs.FileMode
 }
 
-// PodVolume is a directory that is created and removed with the pod, like an emptyDir. By default it has mode 0777.
+// PodVolume is a directory that lives until Runtime.RemovePod, like an emptyDir. By default it starts with mode 0777. A new sandbox
+// keeps its content, owner and mode.
 type PodVolume struct {
 	Name string
-	// Files is true if the volume is written only by Runtime.WriteFiles. The directory then has mode 0755.
+	// Files is true if the volume is written only by Runtime.WriteFiles. The directory then has mode 0755, and is empty in each
+	// new sandbox.
 	Files bool
-	// Memory is true if the volume is stored in memory, on a tmpfs.
+	// Memory is true if the volume is stored in memory, on a tmpfs. A reboot empties it.
 	Memory bool
 	// SizeLimit is in bytes, and 0 means unlimited. The kernel enforces it for a memory volume. For a disk volume, the caller
 	// must poll VolumeUsage.
@@ -288,7 +295,7 @@ type Pod struct {
 	CreatedAt       time.Time
 	// Fence is "kernel" or "best-effort" for a fenced pod, and empty otherwise.
 	Fence string
-	// Dead is set if the supervisor has died and all containers have been killed. The pod can then only be removed.
+	// Dead is set if the supervisor has died and all containers have been killed. The pod can then only be stopped or removed.
 	Dead bool
 	// DeadReason is LeaseExpired or SupervisorDied if Dead is set.
 	DeadReason string
@@ -369,6 +376,8 @@ type Usage struct {
 type List struct {
 	Pods     []Pod
 	Complete bool
+	// Retained lists the pods that have no sandbox, but still have volumes or logs. See Runtime.StopPod.
+	Retained []PodRef
 }
 
 // LogOptions selects the lines that Logs writes, and their format.

@@ -3,6 +3,7 @@ package runner
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -69,7 +70,7 @@ func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Inter
 }
 
 // Logs writes the log of a container's current or previous instance to w. If there is no log, the error wraps ErrNotFound,
-// ErrNotStarted or container.ErrNotRunning. In the last case, the message says why the container cannot start.
+// ErrNotStarted or container.ErrNotRunning. In the last case, the message says why there is no log.
 func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
 	c, err := r.containerStatus(uid, name)
 	if err != nil {
@@ -83,7 +84,11 @@ func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o co
 	}
 	switch waiting := c.State.Waiting; {
 	case id != "":
-		return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o, w)
+		err := r.deps.Runtime.Logs(ctx, container.ContainerID(id), o, w)
+		if errors.Is(err, container.ErrNotFound) {
+			return noLogError(fmt.Sprintf("the log of this instance of container %s is no longer on its node", name))
+		}
+		return err
 	case end != nil && end.Reason == pod.ReasonStartError:
 		return noLogError(fmt.Sprintf("container %s could not be started, so nothing ran and it has no log: %s", name, end.Message))
 	case waiting != nil && waiting.Message != "" && !previous:
@@ -92,7 +97,7 @@ func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o co
 	return fmt.Errorf("container %s: %w", name, ErrNotStarted)
 }
 
-// noLogError is an error that explains why a container has not run. It wraps container.ErrNotRunning.
+// noLogError is an error that explains why a container has no log. It wraps container.ErrNotRunning.
 type noLogError string
 
 func (e noLogError) Error() string { return string(e) }

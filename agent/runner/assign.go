@@ -21,7 +21,7 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session > r.session { // this session is new, so cancel any pending request to reconnect
 		wake.Clear(r.reopen)
 	}
-	r.session = set.Session
+	r.session, r.mayPrune = set.Session, !set.RetainData
 	touched := map[*podEntry]bool{}
 	named := map[container.PodRef]bool{}
 	for i := range set.Assigned {
@@ -92,7 +92,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		}
 	}
 	if pe.machine == nil { // the pod is new, or the agent has so far seen only its sandbox
-		pe.class, pe.restarts, pe.failover = a.Class, a.Restarts, a.Failover
+		pe.class, pe.restarts, pe.failover, pe.restored = a.Class, a.Restarts, a.Failover, a.Restored
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
 		if a.MayHaveStarted {
 			pe.machine.AssumeStarted()

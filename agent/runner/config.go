@@ -185,6 +185,8 @@ type Assignment struct {
 	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
+	// Restored means that a restore gave the pod this epoch without moving it. The pod keeps the volumes of its earlier epoch.
+	Restored bool
 }
 
 // Assignments is either the complete list of a node's pods or a change to that list.
@@ -196,6 +198,8 @@ type Assignments struct {
 	// SpareOthers keeps pods running that are not in Assigned, even if Full is set. It does not apply to fenced pods. The
 	// unlisted pods stop when later assignments arrive without SpareOthers.
 	SpareOthers bool
-	Assigned    []Assignment
-	Removed     []container.PodRef
+	// RetainData keeps the volumes and logs of pods that are not assigned, until later assignments arrive without RetainData.
+	RetainData bool
+	Assigned   []Assignment
+	Removed    []container.PodRef
 }

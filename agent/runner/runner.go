@@ -43,7 +43,11 @@ type Runner struct {
 	// listing counts the calls of Runtime.List, including one that is in progress.
 	listing uint64
 	// complete is true once a call of Runtime.List has returned all pods.
-	complete    bool
+	complete bool
+	// mayPrune is true if the pods that are not assigned have left this node. It is false until assignments arrive.
+	mayPrune bool
+	// pruning is true while the data of such pods is being deleted.
+	pruning     bool
 	diskFailed  bool
 	statusQueue []*podEntry
 	// disconnectedAt is when the last session ended, or when the agent started. It is zero while connected.
@@ -64,6 +68,8 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
+	// restored is Assignment.Restored. It does not change once the pod has a state machine.
+	restored bool
 	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
 	removed bool
 	// spared is true if the pod may keep running although it is not assigned. See Assignments.SpareOthers.
@@ -299,6 +305,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 			r.syncLocked(pe)
 		}
 	}
+	r.pruneLocked(l.Retained)
 }
 
 // SetHostIP changes the node's address.
@@ -435,7 +442,7 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 		r.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(r.ctx, callTimeout)
 			defer cancel()
-			err := r.deps.Runtime.RemovePod(ctx, pe.ref)
+			err := r.deps.Runtime.StopPod(ctx, pe.ref)
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			pe.removing, pe.minListing, pe.stale = false, r.listing+1, true
@@ -509,6 +516,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.releaseLocked(pe)
 	}
 	r.unlinkLocked(pe)
+	wake.Notify(r.listNow)     // the next listing deletes the pod's volumes and logs
 	for _, o := range r.pods { // wake newer pods that may be waiting for this one to stop
 		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() {
 			o.recheck = time.Now()

@@ -343,7 +343,7 @@ func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
 		b.settle(time.Second)
 		b.fake.Die("a", "SupervisorDied")
 		b.settle(time.Minute)
-		if b.calls("RemovePod") != 1 || b.calls("EnsurePod") != 2 || len(b.running()) != 1 {
+		if b.calls("StopPod") != 1 || b.calls("EnsurePod") != 2 || len(b.running()) != 1 {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
 		if !b.hasEvent("Warning SupervisorDied") {
@@ -441,7 +441,7 @@ func TestOutdatedListingIsIgnored(t *testing.T) {
 		}
 		b.fullSync(1) // remove the pod while a List call is in progress
 		b.settle(10 * time.Second)
-		if n := b.calls("RemovePod"); n != 1 {
+		if n := b.calls("StopPod"); n != 1 {
 			t.Errorf("removed %d times", n)
 		}
 		b.stop()
@@ -702,7 +702,7 @@ func TestFinishedPodReleasesItsAddress(t *testing.T) {
 		}
 		b.fake.Exit(b.running()[0], 0)
 		b.settle(time.Second)
-		if s := b.mustStatus("a", 1); len(b.ips) != 0 || s.Status.Phase != spec.PhaseSucceeded || b.calls("RemovePod") != 0 {
+		if s := b.mustStatus("a", 1); len(b.ips) != 0 || s.Status.Phase != spec.PhaseSucceeded || b.calls("StopPod") != 0 {
 			t.Errorf("addresses %v, phase %s, calls %v", b.ips, s.Status.Phase, b.fake.Calls())
 		}
 		if _, err := b.r.Dial(t.Context(), "a", 80); !errors.Is(err, container.ErrNotRunning) {

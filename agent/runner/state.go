@@ -35,6 +35,7 @@ type record struct {
 	StopReason    string
 	Restarts      map[string]int32
 	Failover      bool           `json:",omitempty"`
+	Restored      bool           `json:",omitempty"`
 	ServiceLinks  []string       `json:",omitempty"`
 	Limiter       *limiterRecord `json:"Guard,omitempty"`
 	Checkpoint    pod.Checkpoint `json:"Memory"`
@@ -99,7 +100,7 @@ func (r *Runner) load() error {
 		pe := r.addEntry(rec.Ref, rec.Pod, rec.Class)
 		pe.stop, pe.stopReason, pe.removed, pe.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
 		pe.machine = pod.New(rec.Pod, &rec.Checkpoint, rec.Restarts, rec.Class != spec.Fenced)
-		pe.failover, pe.serviceLinks = rec.Failover, rec.ServiceLinks
+		pe.failover, pe.restored, pe.serviceLinks = rec.Failover, rec.Restored, rec.ServiceLinks
 		pe.limiter.restore(rec.Limiter)
 		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
 		if pe.leaseExpired = rec.Checkpoint.Fenced; pe.leaseExpired {
@@ -211,7 +212,7 @@ func (r *Runner) erase(ref container.PodRef) bool {
 
 func (pe *podEntry) record() record {
 	return record{Version: stateVersion, Ref: pe.ref, Pod: pe.pod, Class: pe.class, Stop: pe.stop, Removed: pe.removed,
-		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, ServiceLinks: pe.serviceLinks,
+		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, Restored: pe.restored, ServiceLinks: pe.serviceLinks,
 		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
 }
 

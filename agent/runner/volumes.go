@@ -35,6 +35,30 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	return all
 }
 
+// pruneLocked deletes the volumes and logs of the pods that have left this node. retained lists the pods that have no sandbox. Nothing
+// else deletes a pod's data, so the data survives for as long as the pod is assigned.
+func (r *Runner) pruneLocked(retained []container.PodRef) {
+	if !r.mayPrune || r.pruning || len(retained) == 0 {
+		return
+	}
+	restored := map[string]bool{}
+	for _, pe := range r.pods {
+		restored[pe.ref.UID] = restored[pe.ref.UID] || pe.restored
+	}
+	left := slices.DeleteFunc(retained, func(ref container.PodRef) bool { return r.pods[ref] != nil || restored[ref.UID] })
+	r.pruning = true
+	r.wg.Go(func() {
+		for _, ref := range left {
+			if err := r.deps.Runtime.RemovePod(r.ctx, ref); err != nil && r.ctx.Err() == nil {
+				r.deps.Log.Warn("cannot delete the data of a pod that has left", "pod_uid", ref.UID, "epoch", ref.Epoch, "err", err)
+			}
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.pruning = false
+	})
+}
+
 // mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
 // type. Pass mapped=true if the container runs in the pod's user namespace.
 func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {

@@ -79,3 +79,15 @@ func TestAssignmentCarriesLimitRestarts(t *testing.T) {
 		}
 	})
 }
+
+func TestAssignmentsCarryWhatKeepsDataAfterARestore(t *testing.T) {
+	withSession(t, nil, func(w *world) {
+		pod := &musterv1.Pod{Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "a", Uid: "u1"}, Spec: &musterv1.PodSpec{}}
+		w.assign(w.links[0], &agentv1.Assignments{RetainData: true, Assignments: []*agentv1.Assignment{
+			{Pod: pod, Epoch: 1, Class: musterv1.FailoverClass_FAILOVER_CLASS_FAST, Restored: true},
+		}})
+		if last := w.assigned[len(w.assigned)-1]; !last.RetainData || len(last.Assigned) != 1 || !last.Assigned[0].Restored {
+			t.Errorf("assigned %+v", last)
+		}
+	})
+}

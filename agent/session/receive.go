@@ -98,7 +98,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 	if pb.GetFull() && o.synced {
 		return errors.New("a second full sync in one session")
 	}
-	set.Session, set.Full, set.SpareOthers = o.number, pb.GetFull(), pb.GetSpareOthers()
+	set.Session, set.Full, set.SpareOthers, set.RetainData = o.number, pb.GetFull(), pb.GetSpareOthers(), pb.GetRetainData()
 	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
 	for _, gone := range pb.GetRemoved() {
 		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
@@ -115,6 +115,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 		set.Assigned = append(set.Assigned, runner.Assignment{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
 			LimitRestarts: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
+			Restored: a.GetRestored(),
 		})
 		handle := a.GetFirstProbeHandle()
 		for _, c := range pod.Spec.AllContainers() {

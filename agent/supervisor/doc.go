@@ -32,4 +32,6 @@
 //	c/NAME_INSTANCE/        a container instance's state, log, log.1 and termination-log
 //	c/NAME_INSTANCE/upper/  the writable layer of an image
 //	c/NAME_INSTANCE/tmp/    the overlayfs work directory, or the private /tmp if there is no image
+//	volumes/NAME/           a volume; it outlives the supervisor
+//	last_NAME_INSTANCE/     the log of a container's last instance under an earlier supervisor
 package supervisor

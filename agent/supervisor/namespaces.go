@@ -3,6 +3,7 @@ package supervisor
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -67,7 +68,7 @@ func loopbackUp() error {
 	return os.NewSyscallError("set up lo", unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, lo))
 }
 
-// mountMemoryDirs mounts a tmpfs on each directory, with the directory's owner and mode. The mounts are visible only to the pod.
+// mountMemoryDirs mounts a tmpfs on each directory. The mounts are visible only to the pod.
 func mountMemoryDirs(dirs []MemoryDir) error {
 	if len(dirs) == 0 {
 		return nil
@@ -76,18 +77,35 @@ func mountMemoryDirs(dirs []MemoryDir) error {
 		return err
 	}
 	for _, d := range dirs {
-		var st unix.Stat_t
-		if err := unix.Stat(d.Path, &st); err != nil {
-			return errors.New("stat " + d.Path + ": " + err.Error())
-		}
-		options := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8) +
-			",uid=" + strconv.Itoa(int(st.Uid)) + ",gid=" + strconv.Itoa(int(st.Gid))
-		if d.Size > 0 {
-			options += ",size=" + strconv.FormatInt(d.Size, 10)
-		}
-		if err := unix.Mount("tmpfs", d.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
-			return errors.New("mount tmpfs at " + d.Path + ": " + err.Error())
+		if err := MountMemory(d.Path, d.Size); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// MountMemory mounts a tmpfs on a directory, with the directory's owner and mode. size is in bytes, as in [MemoryDir].
+func MountMemory(dir string, size int64) error {
+	var st unix.Stat_t
+	if err := unix.Stat(dir, &st); err != nil {
+		return errors.New("stat " + dir + ": " + err.Error())
+	}
+	options := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8) +
+		",uid=" + strconv.Itoa(int(st.Uid)) + ",gid=" + strconv.Itoa(int(st.Gid))
+	if size > 0 {
+		options += ",size=" + strconv.FormatInt(size, 10)
+	}
+	if err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+		return errors.New("mount tmpfs at " + dir + ": " + err.Error())
+	}
+	return nil
+}
+
+// UnmountVolumes unmounts the memory volumes in a pod's directory, which frees their content. It ignores errors, because most
+// volumes are not mounted. A mount that remains makes the removal of the directory fail.
+func UnmountVolumes(podDir string) {
+	volumes, _ := os.ReadDir(filepath.Join(podDir, VolumesDir))
+	for _, v := range volumes {
+		unix.Unmount(filepath.Join(podDir, VolumesDir, v.Name()), unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+	}
 }

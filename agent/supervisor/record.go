@@ -23,6 +23,7 @@ const (
 	SocketFile      = "sock"
 	FencedFile      = "fenced"
 	WorkDir         = "work"
+	VolumesDir      = "volumes"
 	ContainersDir   = "c"
 	StateFile       = "state"
 	LogFile         = "log"
@@ -61,7 +62,7 @@ type PodRecord struct {
 	// UserNamespace gives the pod a user namespace for the containers that run from an image. The root user of that namespace
 	// owns the volumes.
 	UserNamespace bool
-	// Memory lists the pod's tmpfs directories.
+	// Memory lists the tmpfs directories that end with the supervisor.
 	Memory []MemoryDir
 }
 

@@ -81,17 +81,23 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 			d.deps.Probes.Forget(uid, was.epoch)
 		}
 	}
-	spare := d.deps.Restored != nil && d.deps.Restored.SpareOthers(v)
-	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare {
+	var spare, retain bool
+	if d.deps.Restored != nil {
+		spare = d.deps.Restored.SpareOthers(v)
+		_, retain = d.deps.Restored.Pending(v)
+	}
+	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain {
 		return nil
 	}
-	s.sentSpare = spare
+	s.sentSpare, s.sentRetain = spare, retain
 	slices.SortFunc(set, func(a, b *agentv1.Assignment) int {
 		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
 	})
 	for first := true; first || len(set) > 0; first = false {
 		n := chunkLen(set)
-		m := &agentv1.Assignments{Revision: v.Revision(), Full: full, Assignments: set[:n], More: len(set) > n, SpareOthers: spare}
+		m := &agentv1.Assignments{
+			Revision: v.Revision(), Full: full, Assignments: set[:n], More: len(set) > n, SpareOthers: spare, RetainData: retain,
+		}
 		if first {
 			m.Removed = removed
 		}
@@ -123,7 +129,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	pb.Meta.Revision = p.PodRevision
 	a := &agentv1.Assignment{
 		Pod: pb, Epoch: p.Epoch, Class: wire.FailoverClassToProto(p.Binding.Class), FirstProbeHandle: handle,
-		Failover: p.Binding.Cause != spec.CauseScheduled,
+		Failover: p.Binding.Cause != spec.CauseScheduled, Restored: p.Binding.Cause == spec.CauseRestored,
 	}
 	if p.Stop != nil {
 		a.Stop, a.StopReason = true, p.Stop.Reason

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/restore"
+	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -74,6 +75,28 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	}
 	if w.hello(2, 0, true).recv().GetWelcome().GetAskHoldings() {
 		t.Error("local pods are still requested after the restore window")
+	}
+}
+
+func TestAgentRetainsDataUntilTheRestoreWindowEnds(t *testing.T) {
+	w := serve(t)
+	w.afterRestore()
+	text, err := json.Marshal(restore.State{Pending: true, Replaced: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.put(restore.Key, &spec.Blob{Data: text})
+	w.bind("db", "node-1")
+	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "db"}),
+		&spec.Binding{UID: "uid-db", Node: "node-1", Class: spec.Fenced, Cause: spec.CauseRestored})
+	a := w.hello(1, 0, false)
+	a.recv()
+	if set := a.full(); !set.GetRetainData() || len(set.GetAssignments()) != 1 || !set.GetAssignments()[0].GetRestored() {
+		t.Fatalf("set %v, want retain_data and a restored pod", set)
+	}
+	w.restored(false)
+	if d := a.recv().GetAssignments(); d == nil || d.GetRetainData() {
+		t.Errorf("delta %v, want one without retain_data", d)
 	}
 }
 

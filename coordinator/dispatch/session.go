@@ -79,6 +79,7 @@ type session struct {
 	sentConfigs  map[spec.ConfigKey]int64
 	sentPermits  []spec.RestartPermit
 	sentSpare    bool
+	sentRetain   bool
 	sentStandby  *agentv1.StandbyImages
 
 	// reported is true once the agent has sent the verdicts of all its probes. Sessions.mu guards it.

@@ -28,6 +28,11 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 	var ending []*fleet.Pod
 	var ends []store.Txn
 	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
+		if t.restoring && p.Stopped() && p.Stop == nil && !p.Deleting() && !p.RunsOnce() {
+			// The agent has stopped the pod only because its binding is unconfirmed. Keep the binding, so that the pod stays with
+			// its data. The recovery gives it a new epoch.
+			continue
+		}
 		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOldBinding(p)...)

@@ -263,7 +263,7 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 			continue
 		}
 		b := *p.Binding
-		b.Cause = "restored"
+		b.Cause = spec.CauseRestored
 		key := store.BindingKey(p.Key())
 		txns = append(txns, store.Swap(key, p.Epoch, &b))
 	}

@@ -134,7 +134,7 @@ type Binding struct {
 	UID, Node string
 	// Class is the pod's failover class. It is fixed for the lifetime of the binding.
 	Class FailoverClass
-	// Cause is CauseScheduled, or the ID of the failover that moved the pod to this node.
+	// Cause is CauseScheduled, CauseRestored, or the ID of the failover that moved the pod to this node.
 	Cause string
 	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID. Older versions left it empty.
 	DataDirID string
@@ -142,8 +142,12 @@ type Binding struct {
 	Owner string
 }
 
-// CauseScheduled is the Cause of a pod's first binding.
-const CauseScheduled = "scheduled"
+const (
+	// CauseScheduled is the Cause of a pod's first binding.
+	CauseScheduled = "scheduled"
+	// CauseRestored is the Cause of a binding that has replaced one from a snapshot, on the same node.
+	CauseRestored = "restored"
+)
 
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {

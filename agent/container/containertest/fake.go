@@ -65,6 +65,7 @@ type Fake struct {
 	mu         sync.Mutex
 	changes    chan struct{}
 	pods       map[string]*fakePod
+	retained   map[container.PodRef]*fakePod
 	ids        map[container.ContainerID]*fakeContainer
 	fail       map[string][]error
 	calls      []string
@@ -104,7 +105,7 @@ func NewFake() *Fake {
 	return &Fake{
 		RuntimeInfo: container.Info{Name: "fake", Version: "1", Isolation: "full", Fence: "kernel"},
 		changes:     make(chan struct{}, 1), pods: map[string]*fakePod{}, ids: map[container.ContainerID]*fakeContainer{},
-		fail: map[string][]error{}, host: map[string]string{},
+		fail: map[string][]error{}, host: map[string]string{}, retained: map[container.PodRef]*fakePod{},
 	}
 }
 
@@ -224,8 +225,11 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 			return container.Pod{}, err
 		}
 		files := map[string]map[string]string{}
+		old := f.takeRetainedLocked(&cfg)
 		for _, v := range cfg.Volumes {
-			files[v.Name] = map[string]string{}
+			if files[v.Name] = old[v.Name]; v.Files || old[v.Name] == nil {
+				files[v.Name] = map[string]string{}
+			}
 		}
 		p = &fakePod{newest: map[string]*fakeContainer{}, cfg: cfg, files: files, Pod: container.Pod{
 			PodRef: cfg.PodRef, Namespace: cfg.Namespace, Name: cfg.Name, IP: cfg.IP, FenceSlot: cfg.FenceSlot, CreatedAt: time.Now(),
@@ -237,6 +241,22 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 		wake.Notify(f.changes)
 	}
 	return p.view(), nil
+}
+
+// takeRetainedLocked returns the retained volumes that a new sandbox takes over, or nil. It also passes on the logs.
+func (f *Fake) takeRetainedLocked(cfg *container.PodConfig) map[string]map[string]string {
+	for ref, old := range f.retained {
+		if ref == cfg.PodRef || cfg.Inherit && ref.UID == cfg.UID {
+			delete(f.retained, ref)
+			for _, c := range f.ids {
+				if c.pod == ref {
+					c.pod = cfg.PodRef
+				}
+			}
+			return old.files
+		}
+	}
+	return nil
 }
 
 func (p *fakePod) view() container.Pod {
@@ -384,19 +404,37 @@ func (f *Fake) RemovePod(_ context.Context, ref container.PodRef) error {
 	if err := f.enterLocked("RemovePod", ref.UID+" "+strconv.FormatInt(ref.Epoch, 10)); err != nil {
 		return err
 	}
+	f.stopLocked(ref)
+	delete(f.retained, ref)
+	maps.DeleteFunc(f.ids, func(_ container.ContainerID, c *fakeContainer) bool { return c.pod == ref })
+	return nil
+}
+
+// StopPod implements container.Runtime.
+func (f *Fake) StopPod(_ context.Context, ref container.PodRef) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.enterLocked("StopPod", ref.UID+" "+strconv.FormatInt(ref.Epoch, 10)); err != nil {
+		return err
+	}
+	f.stopLocked(ref)
+	return nil
+}
+
+func (f *Fake) stopLocked(ref container.PodRef) {
 	p := f.pods[ref.UID]
 	if p == nil || p.PodRef != ref {
-		return nil
+		return
 	}
-	for id, c := range f.ids {
-		if c.pod == ref {
-			f.endLocked(c, 137, 9, "")
-			delete(f.ids, id)
-		}
+	for _, c := range p.newest {
+		f.endLocked(c, 137, 9, "")
 	}
+	maps.DeleteFunc(f.ids, func(_ container.ContainerID, c *fakeContainer) bool {
+		return c.pod == ref && p.newest[c.Name] != nil && p.newest[c.Name] != c
+	})
 	delete(f.pods, ref.UID)
+	f.retained[ref] = p
 	wake.Notify(f.changes)
-	return nil
 }
 
 // execTarget records an Exec or Interact call and returns its container, which must be running.
@@ -476,7 +514,7 @@ func (f *Fake) List(context.Context) (container.List, error) {
 		f.fail["List"] = q[1:]
 		return container.List{}, q[0]
 	}
-	l := container.List{Complete: !f.incomplete}
+	l := container.List{Complete: !f.incomplete, Retained: slices.Collect(maps.Keys(f.retained))}
 	for _, p := range f.pods {
 		l.Pods = append(l.Pods, p.view())
 	}

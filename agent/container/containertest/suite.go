@@ -102,6 +102,8 @@ func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Program
 		{"VolumesAreMeasured", volumes},
 		{"ContainersHaveThePodsHostName", hostName},
 		{"VolumesAreScopedToPod", volumesAreShared},
+		{"VolumesAndLastLogsOutliveTheSandbox", dataIsRetained},
+		{"OnlyAnHeirGetsTheVolumesOfAnEarlierEpoch", dataIsInherited},
 		{"ReadOnlyMountsAreNotWritten", readOnlyMounts},
 		{"SubPathIsAPartOfAVolume", subPaths},
 		{"WriteFilesReplacesVolumeContents", files},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -106,6 +107,87 @@ func volumesAreShared(t *testing.T, s *suite) {
 	s.mustEnsure(t, withVolume)
 	if code, output := s.runToExit(t, ref, "reader", s.Read, in); code == 0 {
 		t.Errorf("a recreated pod reads %q", output)
+	}
+}
+
+// stop stops the pod, and checks that the runtime then lists it as retained.
+func (s *suite) stop(t *testing.T, pod container.PodRef) {
+	t.Helper()
+	if err := s.StopPod(s.ctx, pod); err != nil {
+		t.Fatal(err)
+	}
+	if l, err := s.List(s.ctx); err != nil || len(l.Pods) != 0 || !slices.Contains(l.Retained, pod) {
+		t.Fatalf("List: %+v, %v; want no sandbox, and %v retained", l, err, pod)
+	}
+}
+
+func dataIsRetained(t *testing.T, s *suite) {
+	isolation := s.info(t).Isolation
+	if isolation == "none" {
+		return
+	}
+	volumes := func(c *container.PodConfig) {
+		c.Volumes = []container.PodVolume{{Name: "disk", GID: -1}, {Name: "memory", Memory: isolation == "full", GID: -1}}
+	}
+	mounts := []container.Mount{{Volume: "disk"}, {Volume: "disk", SubPath: "a/b"}, {Volume: "memory"}}
+	s.mustEnsure(t, volumes)
+	s.runToExit(t, ref, "talker", s.Lines, nil)
+	talker := s.list(t).Containers[0].ID
+	for _, m := range mounts {
+		s.runToExit(t, ref, "writer", s.Write, mounted(m))
+	}
+	lastLog := func() (string, error) {
+		var b bytes.Buffer
+		err := s.Logs(s.ctx, talker, container.LogOptions{Tail: 1, Follow: true}, &b)
+		return b.String(), err
+	}
+	for range 2 {
+		s.stop(t, ref)
+		if log, err := lastLog(); log != "three\n" {
+			t.Errorf("without a sandbox, the last log is %q, %v", log, err)
+		}
+		s.mustEnsure(t, volumes)
+		if log, err := lastLog(); log != "three\n" {
+			t.Errorf("in a new sandbox, the last log is %q, %v", log, err)
+		}
+		if listed := s.list(t).Containers; len(listed) != 0 {
+			t.Errorf("a new sandbox lists %+v", listed)
+		}
+		for _, m := range mounts {
+			if _, output := s.runToExit(t, ref, "reader", s.Read, mounted(m)); output != "kept\n" {
+				t.Errorf("%+v has %q", m, output)
+			}
+		}
+	}
+	s.stop(t, ref)
+	if err := s.RemovePod(s.ctx, ref); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := lastLog(); !errors.Is(err, container.ErrNotFound) {
+		t.Errorf("the log of a removed pod: %v", err)
+	}
+	if l, err := s.List(s.ctx); err != nil || len(l.Retained) != 0 {
+		t.Errorf("List after RemovePod: %+v, %v", l, err)
+	}
+}
+
+func dataIsInherited(t *testing.T, s *suite) {
+	if s.info(t).Isolation == "none" {
+		return
+	}
+	in := mounted(container.Mount{Volume: "v"})
+	s.mustEnsure(t, withVolume)
+	s.runToExit(t, ref, "writer", s.Write, in)
+	s.stop(t, ref)
+	for _, inherit := range []bool{false, true} {
+		next := container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}
+		s.mustEnsure(t, func(c *container.PodConfig) { withVolume(c); c.PodRef, c.Inherit = next, inherit })
+		if _, output := s.runToExit(t, next, "reader", s.Read, in); (output == "kept\n") != inherit {
+			t.Errorf("with Inherit %v, the next epoch reads %q", inherit, output)
+		}
+		if err := s.RemovePod(s.ctx, next); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

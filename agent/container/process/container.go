@@ -26,15 +26,21 @@ func containerID(uid, name, instance string) container.ContainerID {
 	return container.ContainerID(idScheme + uid + "/" + name + "/" + instance)
 }
 
-// resolve parses a container ID. It returns the pod, the container's name and the ID of the container instance.
-func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
+// splitID is the inverse of containerID. It returns empty strings for a malformed ID.
+func splitID(id container.ContainerID) (uid, name, instance string) {
 	rest, ok := strings.CutPrefix(string(id), idScheme)
 	parts := strings.Split(rest, "/")
 	if !ok || len(parts) != 3 {
-		return nil, "", "", fmt.Errorf("container id %q: %w", id, container.ErrNotFound)
+		return "", "", ""
 	}
-	if p = r.lookup(parts[0]); p != nil && p.isReady() && p.err == nil {
-		return p, parts[1], parts[2], nil
+	return parts[0], parts[1], parts[2]
+}
+
+// resolve parses a container ID. It returns the pod, the container's name and the ID of the container instance.
+func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
+	uid, name, instance := splitID(id)
+	if p = r.lookup(uid); p != nil && p.isReady() && p.err == nil {
+		return p, name, instance, nil
 	}
 	return nil, "", "", fmt.Errorf("pod of container %s: %w", id, container.ErrNotFound)
 }

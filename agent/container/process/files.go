@@ -8,9 +8,12 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 func validVolume(name string) bool {
@@ -22,11 +25,8 @@ func validVolume(name string) bool {
 	return name != "" && len(name) <= 63
 }
 
-// volumesDir is the subdirectory of a pod's directory that contains its volumes.
-const volumesDir = "volumes"
-
 func (r *Runtime) volumeDir(p *pod, name string) string {
-	return filepath.Join(p.dir, volumesDir, name)
+	return filepath.Join(p.dir, supervisor.VolumesDir, name)
 }
 
 // etcFiles lists the files in /etc that are generated for each pod.
@@ -100,20 +100,11 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 	return nil
 }
 
-// makeVolumes creates the directories of the pod's volumes.
-func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
-	if len(volumes) == 0 {
-		return nil
-	}
-	if err := os.Mkdir(filepath.Join(p.dir, volumesDir), 0o711); err != nil {
-		return err
-	}
-	for _, v := range volumes {
-		dir := r.volumeDir(p, v.Name)
-		err := os.Mkdir(dir, 0o700)
-		if err == nil {
-			err = p.chown(dir, v.GID)
-		}
+// makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it is. Its owner and mode must not be
+// reset, because programs such as PostgreSQL change them and check them at each start.
+func (r *Runtime) makeVolume(p *pod, v container.PodVolume) error {
+	dir := r.volumeDir(p, v.Name)
+	if v.Files || !exists(dir) {
 		mode := fs.FileMode(0o777) // the mode of an emptyDir in Kubernetes
 		switch {
 		case v.Files:
@@ -121,19 +112,35 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 		case v.GID >= 0:
 			mode |= fs.ModeSetgid // new files inherit the group
 		}
-		if err == nil {
-			err = os.Chmod(dir, mode)
-		}
-		if err != nil {
+		next := dir + ".new" // a crash must not leave a volume with the wrong owner or mode
+		if err := cmp.Or(dirtree.RemoveAll(dir), os.MkdirAll(next, 0o711), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
 			return err
 		}
+		if err := os.Rename(next, dir); err != nil {
+			return err
+		}
+	}
+	switch {
+	case v.Memory && v.Files:
+		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(supervisor.VolumesDir, v.Name), Size: v.SizeLimit})
+	case v.Memory && !isMountPoint(dir):
+		return supervisor.MountMemory(dir, v.SizeLimit) // in the agent's mount namespace, so that it outlives the supervisor
 	}
 	return nil
 }
 
+// isMountPoint reports whether a file system is mounted on dir.
+func isMountPoint(dir string) bool {
+	var st, parent unix.Stat_t
+	return unix.Stat(dir, &st) == nil && unix.Stat(filepath.Dir(dir), &parent) == nil && st.Dev != parent.Dev
+}
+
 // createPodDir creates the pod's directory and its contents. It writes the file supervisor.PodFile last. The earlier writes need
-// not be atomic, because after a crash the agent removes every pod directory without that file.
+// not be atomic, because after a crash the agent clears every pod directory without that file.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
+	if err := r.takeRetained(p, cfg.Inherit); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err
 	}
@@ -152,8 +159,10 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 			return err
 		}
 	}
-	if err := r.makeVolumes(p, cfg.Volumes); err != nil {
-		return err
+	for _, v := range cfg.Volumes {
+		if err := r.makeVolume(p, v); err != nil {
+			return err
+		}
 	}
 	if err := r.writeEtc(p, cfg.Resolv); err != nil {
 		return err

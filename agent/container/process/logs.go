@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
@@ -22,14 +23,22 @@ const followInterval = 100 * time.Millisecond
 
 // Logs implements container.Runtime.
 func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts container.LogOptions, w io.Writer) error {
-	p, name, instance, err := r.resolve(id)
-	if err != nil {
-		return fmt.Errorf("read logs: %w", err)
+	uid, name, instance := splitID(id)
+	var dirs []string
+	p, _, _, err := r.resolve(id)
+	if err == nil {
+		dirs = []string{filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), lastLogDir(p.dir, name, instance)}
 	}
-	dir := filepath.Join(p.dir, supervisor.InstanceDir(name, instance))
-	if !exists(filepath.Join(dir, supervisor.StateFile)) {
+	for _, ref := range r.retainedPods() {
+		if ref.UID == uid {
+			dirs = append(dirs, lastLogDir(r.retainedDir(ref), name, instance))
+		}
+	}
+	found := slices.IndexFunc(dirs, func(dir string) bool { return exists(filepath.Join(dir, supervisor.StateFile)) })
+	if found < 0 {
 		return fmt.Errorf("read logs of container %s: %w", id, container.ErrNotFound)
 	}
+	dir := dirs[found]
 	l := &logReader{dir: dir, opts: opts, out: bufio.NewWriter(w)}
 	defer l.close()
 	if err := l.begin(); err != nil {
@@ -37,7 +46,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	}
 	for {
 		// Check whether the container is running before reading the log. In the opposite order, its last output could be missed.
-		running := opts.Follow && r.running(p, name, instance)
+		running := opts.Follow && p != nil && r.running(p, name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
 		}

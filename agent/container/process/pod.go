@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -144,11 +146,6 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 	if err := r.checkSupported(&cfg); err != nil {
 		return err
 	}
-	for _, v := range cfg.Volumes {
-		if v.Memory {
-			p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(volumesDir, v.Name), Size: v.SizeLimit})
-		}
-	}
 	if err := r.removePodDir(p.dir); err != nil {
 		return err
 	}
@@ -212,7 +209,8 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 
 var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir removes a pod's directory. It fails with errLocked if the pod's supervisor is running.
+// removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with errLocked if the pod's supervisor is
+// running.
 //
 // A supervisor may be starting at the same time. To make it exit, removePodDir first locks the directory and deletes
 // supervisor.PodFile, which the supervisor needs.
@@ -231,15 +229,21 @@ func (r *Runtime) removePodDir(dir string) error {
 	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return dirtree.RemoveAll(dir)
+	return r.retain(dir)
 }
 
 // adopt loads a pod that an earlier agent created. If that agent did not finish creating the pod, adopt removes the pod's
-// directory instead.
+// sandbox instead.
 func (r *Runtime) adopt(dir string) error {
+	if name, ok := strings.CutSuffix(dir, retainedSuffix); ok {
+		if ref, ok := parsePodDir(name); ok {
+			r.setRetained(ref, true)
+			return nil
+		}
+	}
 	rec, err := supervisor.ReadPodRecord(dir)
 	if err != nil {
-		r.cfg.Log.Warn("removing pod directory without a valid record", "path", dir, "err", err)
+		r.cfg.Log.Warn("pod directory has no valid record: keeping only its volumes and logs", "path", dir, "err", err)
 		return r.removePodDir(dir)
 	}
 	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
@@ -365,6 +369,19 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 
 // RemovePod implements container.Runtime.
 func (r *Runtime) RemovePod(ctx context.Context, ref container.PodRef) error {
+	if err := r.StopPod(ctx, ref); err != nil || !slices.Contains(r.retainedPods(), ref) {
+		return err
+	}
+	supervisor.UnmountVolumes(r.retainedDir(ref))
+	if err := dirtree.RemoveAll(r.retainedDir(ref)); err != nil {
+		return fmt.Errorf("remove the volumes of pod %s: %w", ref.UID, err)
+	}
+	r.setRetained(ref, false)
+	return nil
+}
+
+// StopPod implements container.Runtime.
+func (r *Runtime) StopPod(ctx context.Context, ref container.PodRef) error {
 	p, err := r.waitForPod(ctx, ref)
 	if errors.Is(err, container.ErrNotFound) {
 		return nil

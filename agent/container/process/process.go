@@ -5,6 +5,7 @@
 // existing pods by reading their state files. These files also show how containers exited while no agent was running.
 //
 // Start with pod.go for the lifecycle of a sandbox, container.go for starting and stopping containers, and state.go for List.
+// retain.go keeps a pod's data between two sandboxes.
 package process
 
 import (
@@ -99,6 +100,8 @@ type Runtime struct {
 
 	mu   sync.Mutex
 	pods map[string]*pod // by UID; a pod has at most one epoch on a node
+	// retained contains the pods that have volumes or logs, but no sandbox. See retain.go.
+	retained map[container.PodRef]bool
 }
 
 var _ container.Runtime = (*Runtime)(nil)
@@ -127,6 +130,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		}
 	}
 	r := &Runtime{cfg: cfg, isolation: iso, changes: make(chan struct{}, 1), pods: map[string]*pod{}}
+	r.retained = map[container.PodRef]bool{}
 	var err error
 	if r.noImages, err = r.tryImages(ctx); err != nil {
 		return nil, err

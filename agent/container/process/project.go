@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/supervisor"
 )
 
 // Projected volumes have the same layout as in the kubelet. dataLink is a symlink to the directory with the current files. Each
@@ -41,7 +40,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	p.writing.Lock()
 	defer p.writing.Unlock()
 	dir := r.volumeDir(p, volume)
-	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
+	if p.mountsInMemory(volume) {
 		// A memory volume is mounted only in the pod's mount namespace, so access it through the supervisor's /proc/PID/root.
 		if !p.sup.Alive() {
 			return notFound()

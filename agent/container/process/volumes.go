@@ -20,7 +20,7 @@ func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume 
 	if p == nil || p.ref != ref || !validVolume(volume) || !p.isReady() {
 		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
 	}
-	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
+	if p.mountsInMemory(volume) || isMountPoint(r.volumeDir(p, volume)) {
 		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
 	}
 	n, err := diskUsage(ctx, r.volumeDir(p, volume), limit)
@@ -28,6 +28,12 @@ func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume 
 		return 0, fmt.Errorf("measure volume %s of pod %s: %w", volume, ref.UID, err)
 	}
 	return n, nil
+}
+
+// mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's mount namespace.
+func (p *pod) mountsInMemory(volume string) bool {
+	path := filepath.Join(supervisor.VolumesDir, volume)
+	return slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == path })
 }
 
 // StorageUsage implements container.Runtime. Files more than 256 directories deep are not counted.

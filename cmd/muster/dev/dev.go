@@ -30,6 +30,7 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -585,13 +586,17 @@ func serverNames(dir string) ([]string, error) {
 	return servers, nil
 }
 
-// cleanKernel removes the cgroups, routes and nftables rules that the nodes have left behind.
+// cleanKernel removes the mounts, cgroups, routes and nftables rules that the nodes have left behind.
 func cleanKernel(dir string) error {
 	servers, err := serverNames(dir)
 	if err != nil {
 		return err
 	}
 	for _, p := range servers {
+		pods, _ := os.ReadDir(filepath.Join(dir, p, "pods")) // a coordinator has none
+		for _, pod := range pods {
+			supervisor.UnmountVolumes(filepath.Join(dir, p, "pods", pod.Name()))
+		}
 		groups, err := cgroup.New(cgroup.Config{DataDir: filepath.Join(dir, p)})
 		if err != nil {
 			return err

@@ -1678,7 +1678,10 @@ type Assignments struct {
 	// If true, the agent does not stop pods that are missing from its assignments, unless they are fenced. The
 	// coordinator sets this after a snapshot is restored, because the snapshot may assign a running pod to a different
 	// node. It clears the flag when all pods with the failover class "fast" are ready.
-	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
+	SpareOthers bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
+	// If true, the agent keeps the emptyDir volumes and last logs of pods that are missing from its assignments. Otherwise it
+	// deletes them. The coordinator sets this while it recovers from a snapshot, because it may assign such pods again.
+	RetainData    bool `protobuf:"varint,7,opt,name=retain_data,json=retainData,proto3" json:"retain_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1755,6 +1758,13 @@ func (x *Assignments) GetSpareOthers() bool {
 	return false
 }
 
+func (x *Assignments) GetRetainData() bool {
+	if x != nil {
+		return x.RetainData
+	}
+	return false
+}
+
 // Assignment is a pod that the node must run.
 type Assignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1783,7 +1793,10 @@ type Assignment struct {
 	// liveness failure. The permission arrives in a RestartGuards message.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
 	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
-	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
+	Failover bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
+	// Whether a restore gave the pod this epoch without moving it. If so, the pod keeps the emptyDir volumes of its earlier
+	// epoch on this node. Otherwise a new epoch starts with empty volumes.
+	Restored      bool `protobuf:"varint,41,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1891,6 +1904,13 @@ func (x *Assignment) GetGuarded() bool {
 func (x *Assignment) GetFailover() bool {
 	if x != nil {
 		return x.Failover
+	}
+	return false
+}
+
+func (x *Assignment) GetRestored() bool {
+	if x != nil {
+		return x.Restored
 	}
 	return false
 }
@@ -4818,14 +4838,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fask_holdings\x18\t \x01(\bR\vaskHoldings\x12\x1f\n" +
 	"\vtakes_facts\x18) \x01(\bR\n" +
 	"takesFacts\x12'\n" +
-	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\xe7\x01\n" +
+	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\x88\x02\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
 	"\vassignments\x18\x03 \x03(\v2\x1b.muster.agent.v1.AssignmentR\vassignments\x122\n" +
 	"\aremoved\x18\x04 \x03(\v2\x18.muster.agent.v1.HeldKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
-	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\"\xd7\x03\n" +
+	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
+	"\vretain_data\x18\a \x01(\bR\n" +
+	"retainData\"\xf3\x03\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4839,7 +4861,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bfinished\x18\b \x01(\bR\bfinished\x12(\n" +
 	"\x10may_have_started\x18( \x01(\bR\x0emayHaveStarted\x12\x18\n" +
 	"\aguarded\x18\x1e \x01(\bR\aguarded\x12\x1a\n" +
-	"\bfailover\x18\x1f \x01(\bR\bfailover\x1a;\n" +
+	"\bfailover\x18\x1f \x01(\bR\bfailover\x12\x1a\n" +
+	"\brestored\x18) \x01(\bR\brestored\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"B\n" +
