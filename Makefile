@@ -71,7 +71,7 @@ $(IMAGES)/built: internal/tools/images/build.sh $(wildcard internal/tools/images
 
 .PHONY: soak-images
 soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Java and Python in a cluster (needs mmdebstrap)
-	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run RealServers $(e2e)
+	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run 'RealServers|PostgreSQL' $(e2e)
 
 .PHONY: crosscheck
 crosscheck: ## compare cgroup handling with containerd/cgroups

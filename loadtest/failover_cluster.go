@@ -247,9 +247,10 @@ func (f *failover) createPods(ctx context.Context, first, n int) error {
 	if _, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, request); err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
+	fenced := map[string]string{spec.AnnotationFailover: string(spec.Fenced)} // the nodes share the hostPath
 	for i := first; i < n; i++ {
 		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{
-			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1)}, Spec: f.podSpec(),
+			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}, Spec: f.podSpec(),
 		})})
 		if err != nil {
 			return fmt.Errorf("create a pod: %w", err)

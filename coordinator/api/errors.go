@@ -86,6 +86,7 @@ var errorTable = []struct {
 	{leader.ErrNotBound, codes.FailedPrecondition, "NOT_BOUND"},
 	{leader.ErrNoOtherNode, codes.FailedPrecondition, reason.NoOtherNode},
 	{ErrDisruptionBudget, codes.FailedPrecondition, reason.DisruptionBudget},
+	{ErrLocalData, codes.FailedPrecondition, "LOCAL_DATA"},
 	{leader.ErrRunsOnce, codes.FailedPrecondition, reason.RunsOnce},
 	{leader.ErrFinished, codes.FailedPrecondition, reason.Finished},
 	{ErrNotRunning, codes.FailedPrecondition, reason.NotRunning},

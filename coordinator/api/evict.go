@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/musterhq/muster/coordinator/disruption"
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -17,6 +18,9 @@ import (
 
 // ErrDisruptionBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.
 var ErrDisruptionBudget = errors.New("it would violate the disruption budget")
+
+// ErrLocalData means that an eviction without the field "force" would leave a pod's data behind. See spec.Pod.LocalData.
+var ErrLocalData = errors.New("its data would stay on the node")
 
 const (
 	// evictTries is the maximum number of times to try an eviction that conflicts with another eviction or with a status update.
@@ -76,6 +80,9 @@ func (s *podService) evict(
 	switch {
 	case counted.Leaving:
 		return musterv1.Eviction_EVICTION_UNDER_WAY, false, nil
+	case !req.GetForce() && p.Binding != nil && !counted.Phase.Final() && len(p.LocalData()) > 0:
+		return none, false, fmt.Errorf("cannot evict pod %s: %w, in %s (use --force to override)",
+			name, ErrLocalData, strings.Join(p.LocalData(), ", "))
 	case p.Owner != nil:
 		done = musterv1.Eviction_EVICTION_DELETE
 	default:

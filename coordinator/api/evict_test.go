@@ -117,6 +117,21 @@ func TestEvictionRespectsBudget(t *testing.T) {
 	wantStatus(t, "missing pod", err, codes.NotFound, "NOT_FOUND")
 }
 
+func TestEvictionOfAPodWithLocalDataNeedsForce(t *testing.T) {
+	w := serve(t)
+	w.running(1, false)
+	found, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: "web-0"})
+	p := found.Clone()
+	p.Annotations = map[string]string{spec.AnnotationFailover: "stay"}
+	p.Spec.Volumes, p.Spec.Containers[0].Mounts = []spec.Volume{{Name: "v", HostPath: "/srv/db"}}, []spec.Mount{{Volume: "v", Path: "/data"}}
+	w.put(store.PodKey(p.Key()), p)
+	_, err := w.evict("web-0")
+	wantStatus(t, "without force", err, codes.FailedPrecondition, "LOCAL_DATA")
+	if _, err := w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{Name: "web-0", Force: true}); err != nil {
+		t.Errorf("with force: %v", err)
+	}
+}
+
 func TestEvictionChecksEveryBudget(t *testing.T) {
 	w := serve(t)
 	w.running(2, false)

@@ -19,6 +19,8 @@ func (p *Pod) StayReason() string {
 	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name, p.Namespace)
+	case len(p.LocalData()) > 0:
+		why = "the pod's failover class is stay, and a move leaves its data in " + strings.Join(p.LocalData(), ", ") + " behind"
 	case class == spec.Stay:
 		why = "the pod's failover class is stay"
 	case class == spec.Fenced && current != spec.Fenced:

@@ -154,16 +154,36 @@ func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move 
 	delete(t.avoid, name)
 	delete(t.riskAccepted, p.Epoch)
 	t.mu.Unlock()
+	kind, left := spec.EventNormal, ""
+	if move != nil || p.Reported != nil { // a new leader has no record of the moves that its predecessor began
+		if left = dataLeftBehind(&p.Spec); left != "" {
+			kind = spec.EventWarning
+		}
+	}
 	if move == nil {
 		t.deps.Log.Info("pod bound", "pod", name.String(), "node", to, "epoch", epoch)
-		t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "Scheduled", fmt.Sprintf("Successfully assigned %s to %s", name, to))
+		t.deps.Events.Record(podRef(p.Pod), kind, "Scheduled", fmt.Sprintf("Successfully assigned %s to %s%s", name, to, left))
 		return nil
 	}
 	move.Epoch, move.Bound = epoch, t.cfg.Now()
 	t.moves[epoch] = move
 	t.deps.Log.Info("pod moved", "pod", name.String(), "from", move.From, "to", to, "epoch", epoch, "cause", move.Cause)
-	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "Moved", fmt.Sprintf("Moved from %s to %s: %s", move.From, to, move.Cause))
+	t.deps.Events.Record(podRef(p.Pod), kind, "Moved", fmt.Sprintf("Moved from %s to %s: %s%s", move.From, to, move.Cause, left))
 	return move
+}
+
+// dataLeftBehind returns the end of an event's message, which names the volumes whose data does not move with a pod. It returns "" if
+// there are none.
+func dataLeftBehind(s *spec.PodSpec) (text string) {
+	for _, v := range s.Volumes {
+		if v.EmptyDir != nil {
+			text += fmt.Sprintf("; the emptyDir %q starts empty", v.Name)
+		}
+	}
+	for _, path := range s.WritableHostPaths() {
+		text += "; the hostPath " + path + " is not copied"
+	}
+	return text
 }
 
 // newMove returns a record that tracks the move of a pod to the given node. It returns nil if this is the pod's first binding.

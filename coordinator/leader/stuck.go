@@ -41,6 +41,8 @@ func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	switch {
 	case p.Stop != nil || p.Deleting() || h == nil || h.Status.Phase.Final():
 		return ""
+	case len(p.LocalData()) > 0: // even a pod that has not started may find the data of an earlier pod on this node
+		return ""
 	case node.CannotStart != "" && neverStarted(p):
 		return "can't start pods"
 	case p.Spec.RestartPolicy != spec.RestartAlways && !neverStarted(p): // a move would rerun the containers that have started

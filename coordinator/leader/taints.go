@@ -3,6 +3,7 @@ package leader
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -47,8 +48,15 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 
 // stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
 // Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that pod on the same node again.
+// A pod with local data keeps running, and only gets a warning.
 func (t *termState) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
+	if paths := p.LocalData(); len(paths) > 0 {
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "TaintEvictionWaits", fmt.Sprintf(
+			"The pod stays on %s despite the taint {%s}, because its data is in %s: \"muster move %s -n %s\" moves it without the data",
+			node, taint, strings.Join(paths, ", "), p.Name, p.Namespace))
+		return
+	}
 	if _, err := t.commit(t.ctx, stopTxn(p, stopTaint)); t.writeFailed(err, "stop pod "+name.String()+" for a taint of its node") {
 		return
 	}

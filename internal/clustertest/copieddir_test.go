@@ -19,7 +19,7 @@ func (l instanceLog) manifest(name string) string {
 	dir := filepath.Dir(l.path)
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
-metadata: {name: %s}
+metadata: {name: %s, annotations: {muster.dev/failover: fenced}}
 spec:
   terminationGracePeriodSeconds: 1
   containers:

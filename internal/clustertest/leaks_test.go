@@ -92,6 +92,7 @@ func lockingPod(name, dir string) string {
 kind: Pod
 metadata:
   name: %[1]s
+  annotations: {muster.dev/failover: fenced}
 spec:
   terminationGracePeriodSeconds: 0
   containers:

@@ -14,7 +14,7 @@ func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	c := Start(t, 2)
 	w := c.NewWriters("counter")
 	fenced := w.Manifest("single")
-	c.Apply(strings.Replace(fenced, "  name: single\n", "  name: single\n  annotations: {muster.dev/failover: fast}\n", 1))
+	c.Apply(strings.Replace(fenced, "failover: fenced", "failover: fast", 1))
 	c.Eventually(20*time.Second, "the pod writes", func() bool { return len(c.mustHaveOneWriter(w)) == 1 })
 	from := c.Pod("single").Spec.NodeName
 	agent := c.Process(from).Pid()

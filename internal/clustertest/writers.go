@@ -43,6 +43,7 @@ func (w *Writers) manifest(name, limits, script string) string {
 kind: Pod
 metadata:
   name: %s
+  annotations: {muster.dev/failover: fenced}
 spec:
   terminationGracePeriodSeconds: 1
   containers:

@@ -221,7 +221,7 @@ type Volume struct {
 	Files        *Files    `json:",omitzero"`
 }
 
-// EmptyDir is a scratch directory that is removed when the pod leaves its node.
+// EmptyDir is a directory that survives restarts in place, and is removed when the pod leaves its node.
 type EmptyDir struct {
 	// Memory is true if the directory is kept in RAM. Its contents then count against the pod's memory limit.
 	Memory bool
@@ -246,12 +246,12 @@ const (
 	Fast FailoverClass = "fast"
 	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods.
 	Fenced FailoverClass = "fenced"
-	// Stay pods move only at a user's request.
+	// Stay pods move only at a user's request. This is the default for bare pods with a writable hostPath.
 	Stay FailoverClass = "stay"
 )
 
 // FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Fast for a pod that
-// has an owner, such as a Deployment, and Fenced for all other pods.
+// has an owner, such as a Deployment. For other pods it is Stay if they have a writable hostPath, and Fenced otherwise.
 func (p *Pod) FailoverClass() FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
@@ -260,7 +260,19 @@ func (p *Pod) FailoverClass() FailoverClass {
 	if p.Owner != nil {
 		return Fast
 	}
+	if len(p.Spec.WritableHostPaths()) > 0 {
+		return Stay
+	}
 	return Fenced
+}
+
+// LocalData returns the paths on the node that the pod may leave behind only if a user asks for it. These are the writable hostPath
+// volumes of a pod with the class Stay. A user who chooses another class declares that the paths are shared or unimportant.
+func (p *Pod) LocalData() []string {
+	if p.FailoverClass() != Stay {
+		return nil
+	}
+	return p.Spec.WritableHostPaths()
 }
 
 // Sidecar reports whether the init container c keeps running alongside the regular containers.
@@ -379,6 +391,17 @@ func (s *PodSpec) HostPaths() (all []string) {
 	for _, v := range s.Volumes {
 		if v.HostPath != "" {
 			all = append(all, path.Clean(v.HostPath))
+		}
+	}
+	return all
+}
+
+// WritableHostPaths returns the paths of the hostPath volumes that at least one container mounts without readOnly.
+func (s *PodSpec) WritableHostPaths() (all []string) {
+	for _, v := range s.Volumes {
+		writes := func(m Mount) bool { return m.Volume == v.Name && !m.ReadOnly }
+		if v.HostPath != "" && slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return slices.ContainsFunc(c.Mounts, writes) }) {
+			all = append(all, v.HostPath)
 		}
 	}
 	return all

@@ -346,7 +346,7 @@ func TestPodErrorsNameTheField(t *testing.T) {
 		}},
 		{
 			"host path", hostPath(spec.Volume{Name: "v", HostPath: "/srv/", HostPathType: "DirectoryOrCreate"},
-				spec.Mount{Volume: "v", Path: "/srv"}), nil,
+				spec.Mount{Volume: "v", Path: "/srv", ReadOnly: true}), nil,
 		},
 		{
 			"host path mounted at another path", hostPath(spec.Volume{Name: "v", HostPath: "/srv", HostPathType: "Socket"},
@@ -444,7 +444,7 @@ func TestListsAreBounded(t *testing.T) {
 				p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: name(i), HostPath: "/" + name(i)})
 			}
 			path := "/" + name(i/64*64) + strings.Repeat("/", i%64)
-			p.Spec.Containers[0].Mounts = append(p.Spec.Containers[0].Mounts, spec.Mount{Volume: name(i / 64 * 64), Path: path})
+			p.Spec.Containers[0].Mounts = append(p.Spec.Containers[0].Mounts, spec.Mount{Volume: name(i / 64 * 64), Path: path, ReadOnly: true})
 		}},
 		{"spec.containers[0].livenessProbe.httpGet.httpHeaders", 64, func(i int, p *spec.Pod) {
 			if i == 0 {

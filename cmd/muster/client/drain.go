@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // drainInterval is the pause before "muster drain" checks the node again and retries evictions. Tests shorten it.
@@ -26,6 +27,7 @@ var drainInterval = time.Second
 type drainFlags struct {
 	dryRun   string
 	emptyDir bool
+	force    bool
 	grace    int64
 	selector string
 }
@@ -36,6 +38,8 @@ func drainCommand(o *options) *cobra.Command {
 		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
 		Long: `Cordon a node and evict its pods. Pods of a Deployment are deleted and replaced. Pods without an owner move to
 another node and keep their name and UID. Finished pods stay. "muster uncordon" makes the node schedulable again.
+
+If a pod would lose its data, the command names it and evicts nothing. See --delete-emptydir-data and --force.
 
 Evictions that a disruption budget blocks are retried until --timeout. If pods remain, the command prints the reasons
 and exits with status 1.`,
@@ -56,7 +60,7 @@ and exits with status 1.`,
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
 	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
-	fl.Bool("force", false, "ignored; accepted for compatibility with kubectl")
+	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay and a writable hostPath, whose data stays behind")
 	fl.Bool("ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
 	o.connectFlags(cmd)
 	fl.Lookup("timeout").Usage = "maximum time to wait; 0 means no limit"
@@ -132,7 +136,7 @@ func (l remaining) all() map[string]string {
 }
 
 func (d *drain) run(ctx context.Context) error {
-	if err := d.checkEmptyDirs(ctx); err != nil {
+	if err := d.checkLocalStorage(ctx); err != nil {
 		return d.timedOut(ctx, remaining{}, err)
 	}
 	var last remaining
@@ -205,26 +209,34 @@ func fullName(p *musterv1.Pod) string {
 	return p.GetMeta().GetNamespace() + "/" + p.GetMeta().GetName()
 }
 
-// checkEmptyDirs fails if a pod has an emptyDir volume, unless --delete-emptydir-data is set.
-func (d *drain) checkEmptyDirs(ctx context.Context) error {
-	if d.flags.emptyDir {
-		return nil
-	}
+// checkLocalStorage fails if a pod would lose its data, unless the matching flag allows that. The error names all such pods.
+func (d *drain) checkLocalStorage(ctx context.Context) error {
 	pods, err := d.pods(ctx)
 	if err != nil {
 		return err
 	}
-	var names []string
+	var emptyDirs, hostPaths, problems []string
 	for _, p := range pods {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
-			names = append(names, fullName(p))
+			emptyDirs = append(emptyDirs, fullName(p))
+		}
+		// Skip a pod that this client cannot decode. The coordinator checks each eviction too.
+		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.LocalData()) > 0 {
+			hostPaths = append(hostPaths, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}
 	}
-	if len(names) == 0 {
+	if len(emptyDirs) > 0 && !d.flags.emptyDir {
+		problems = append(problems,
+			"cannot evict pods with local storage (use --delete-emptydir-data to override): "+strings.Join(emptyDirs, ", "))
+	}
+	if len(hostPaths) > 0 && !d.flags.force {
+		problems = append(problems,
+			"cannot evict pods whose hostPath data would stay behind (use --force to override): "+strings.Join(hostPaths, ", "))
+	}
+	if len(problems) == 0 {
 		return nil
 	}
-	return fmt.Errorf("node/%s is not drained: cannot evict pods with local storage (use --delete-emptydir-data to override): %s", d.node,
-		strings.Join(names, ", "))
+	return fmt.Errorf("node/%s is not drained: %s", d.node, strings.Join(problems, "; "))
 }
 
 // evictAll tries once to evict each pod that is still on the node. It also prints the pods that have left since the previous call.
@@ -268,7 +280,7 @@ func (d *drain) markGone(uid string) {
 func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	m, name := p.GetMeta(), fullName(p)
 	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node,
-		ValidateOnly: d.flags.dryRun != "none"}
+		ValidateOnly: d.flags.dryRun != "none", Force: d.flags.force}
 	if d.flags.grace >= 0 {
 		req.Grace = durationpb.New(time.Duration(d.flags.grace) * time.Second)
 	}

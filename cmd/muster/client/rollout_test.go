@@ -303,6 +303,29 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 	s.ok("drain", "n1", "--delete-emptydir-data")
 }
 
+func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
+	drainFast(t)
+	f := aCluster()
+	p := webPod("web", "n1", true)
+	p.Meta.Owner = nil
+	p.Spec.Volumes = []*musterv1.Volume{{Name: "data", HostPath: "/srv/db"}, {Name: "tmp", EmptyDir: &musterv1.EmptyDir{}}}
+	p.Spec.Containers[0].Mounts = []*musterv1.VolumeMount{{Volume: "data", Path: "/data"}}
+	f.setPod(p)
+	s := newShell(t, f)
+	const want = "(use --force to override): default/web (/srv/db)"
+	if a := s.run("drain", "n1"); !strings.Contains(a.stderr, want) || !strings.Contains(a.stderr, "--delete-emptydir-data") {
+		t.Errorf("without flags: %q, want both problems", a.stderr)
+	}
+	a := s.run("drain", "n1", "--delete-emptydir-data")
+	if a.status != 1 || !strings.Contains(a.stderr, want) || len(called[*musterv1.EvictPodRequest](f)) != 0 {
+		t.Fatalf("without --force: %d %q", a.status, a.stderr)
+	}
+	s.ok("drain", "n1", "--delete-emptydir-data", "--force")
+	if !called[*musterv1.EvictPodRequest](f)[0].GetForce() {
+		t.Error("the request does not have the field force")
+	}
+}
+
 func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)

@@ -4485,7 +4485,9 @@ type EvictPodRequest struct {
 	// because such a pod is moved instead.
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
 	// If true, the call only reports the action that it would take.
-	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// If true, the call also evicts a pod that has the failover class "stay" and a writable hostPath. The data stays on the node.
+	Force         bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4558,6 +4560,13 @@ func (x *EvictPodRequest) GetGrace() *durationpb.Duration {
 func (x *EvictPodRequest) GetValidateOnly() bool {
 	if x != nil {
 		return x.ValidateOnly
+	}
+	return false
+}
+
+func (x *EvictPodRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -5547,14 +5556,15 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06stdout\x18\x02 \x01(\fH\x00R\x06stdout\x12\x18\n" +
 	"\x06stderr\x18\x03 \x01(\fH\x00R\x06stderr\x12\x1d\n" +
 	"\texit_code\x18\x04 \x01(\x05H\x00R\bexitCodeB\b\n" +
-	"\x06output\"\xbf\x01\n" +
+	"\x06output\"\xd5\x01\n" +
 	"\x0fEvictPodRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12/\n" +
 	"\x05grace\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12#\n" +
-	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\"e\n" +
+	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\x12\x14\n" +
+	"\x05force\x18\a \x01(\bR\x05force\"e\n" +
 	"\x10EvictPodResponse\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12/\n" +
 	"\beviction\x18\x02 \x01(\x0e2\x13.muster.v1.EvictionR\beviction\"X\n" +
