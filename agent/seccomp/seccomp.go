@@ -120,6 +120,9 @@ func indexRules(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
 		}
 		for _, name := range call.Names {
 			number, ok := machine.SyscallNames[name]
+			if !ok && name == "newfstatat" { // go-seccomp-bpf v1.6.0 has another name for this call on arm64
+				number, ok = machine.SyscallNames["fstatat"]
+			}
 			if !ok {
 				continue
 			}

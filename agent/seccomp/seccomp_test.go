@@ -2,9 +2,13 @@ package seccomp_test
 
 import (
 	"encoding/binary"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/elastic/go-seccomp-bpf/arch"
+	profile "github.com/moby/profiles/seccomp"
+	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
@@ -31,6 +35,15 @@ func compile(t *testing.T, add ...string) *filter {
 	if err != nil {
 		t.Fatal(err)
 	}
+	machine, err := arch.GetInfo("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return load(t, program, machine)
+}
+
+func load(t *testing.T, program []byte, machine *arch.Info) *filter {
+	t.Helper()
 	if len(program)%8 != 0 || len(program) > 8<<10 {
 		t.Fatalf("%d bytes", len(program))
 	}
@@ -41,10 +54,6 @@ func compile(t *testing.T, add ...string) *filter {
 		}.Disassemble())
 	}
 	vm, err := bpf.NewVM(is)
-	if err != nil {
-		t.Fatal(err)
-	}
-	machine, err := arch.GetInfo("")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,6 +98,36 @@ func TestAllowsOrdinaryCallsAndDeniesPrivilegedOnes(t *testing.T) {
 	}
 	for _, name := range []string{"mount", "bpf", "init_module", "keyctl", "setns", "unshare", "userfaultfd", "swapon"} {
 		f.expect(eperm, name)
+	}
+}
+
+// The profile and the table of system calls come from different libraries, and may name a call differently. That call is then denied.
+// On arm64, call 79 is "newfstatat" in Docker's profile and "fstatat" in go-seccomp-bpf v1.6.0. glibc uses it for stat.
+func TestOnArm64OnlyKnownCallsAreDeniedWithAllCapabilities(t *testing.T) {
+	var caps []string
+	for _, name := range spec.EffectiveCapabilities([]string{"ALL"}, nil).Names() {
+		caps = append(caps, "CAP_"+name)
+	}
+	p, err := profile.GetDefaultProfile(&specs.Spec{Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{Bounding: caps}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	program, err := seccomp.Compile(p, arch.AARCH64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := load(t, program, arch.AARCH64)
+	var denied []string
+	for number, name := range arch.AARCH64.SyscallNumbers {
+		if f.call(uint32(arch.AARCH64.ID), uint32(number)) != allow {
+			denied = append(denied, name)
+		}
+	}
+	slices.Sort(denied)
+	want := strings.Fields(`add_key arch_specific_syscall io_uring_enter io_uring_register io_uring_setup kexec_file_load kexec_load
+		keyctl migrate_pages move_pages nfsservctl open_tree_attr pivot_root request_key swapoff swapon userfaultfd`)
+	if !slices.Equal(denied, want) {
+		t.Errorf("denied %s\nwant   %s", denied, want)
 	}
 }
 

@@ -1,0 +1,4 @@
+package seccomp
+
+// Compile compiles a profile for any architecture.
+var Compile = compile
