@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -24,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -104,7 +106,10 @@ func New(cfg Config) (*Coordinator, error) {
 		if err != nil {
 			return nil, fmt.Errorf("name: %w", err)
 		}
-		cfg.Name = "coordinator-" + strings.ToLower(host)
+		cfg.Name = defaultName(host)
+	}
+	if why := spec.CheckNodeName(cfg.Name); why != "" {
+		return nil, fmt.Errorf("--name %q: %s", cfg.Name, why)
 	}
 	if cfg.Etcd != nil {
 		if err := cfg.Etcd.Check(); err != nil {
@@ -113,6 +118,18 @@ func New(cfg Config) (*Coordinator, error) {
 	}
 	return &Coordinator{cfg: cfg}, nil
 }
+
+// defaultName derives a coordinator's name from a host name. Linux allows any character in a host name, but the result must be a
+// DNS subdomain.
+func defaultName(host string) string {
+	labels := strings.FieldsFunc("coordinator-"+strings.ToLower(host), func(r rune) bool { return r == '.' })
+	for i, label := range labels {
+		labels[i] = cmp.Or(strings.Trim(notInLabel.ReplaceAllString(label, "-"), "-"), "x")
+	}
+	return strings.Join(labels, ".")
+}
+
+var notInLabel = regexp.MustCompile(`[^a-z0-9-]`)
 
 // Run serves until ctx is canceled, and then shuts down within 10 s. With an external etcd, it first waits until no other
 // coordinator is active. Run restarts all components if this coordinator loses its exclusive right to use the external etcd, or

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -176,5 +177,22 @@ func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
 		if at := net.JoinHostPort(a.(*net.IPNet).IP.String(), "7704"); !local(at) {
 			t.Errorf("the local address %s is not recognized", at)
 		}
+	}
+}
+
+func TestDefaultNameIsValidForAnyHostName(t *testing.T) {
+	for host, want := range map[string]string{
+		"m1.Example.com": "coordinator-m1.example.com", "a--b": "coordinator-a--b", "my_host": "coordinator-my-host",
+		"(none)": "coordinator--none", "a._._b_.": "coordinator-a.x.b", "": "coordinator",
+	} {
+		if got := defaultName(host); got != want {
+			t.Errorf("%q: got %q, want %q", host, got, want)
+		}
+	}
+}
+
+func TestInvalidNameIsRefusedWithItsFlag(t *testing.T) {
+	if _, err := New(Config{DataDir: t.TempDir(), LeaseTTL: time.Minute, Name: "my_host"}); !strings.Contains(fmt.Sprint(err), "--name") {
+		t.Errorf("got %v", err)
 	}
 }
