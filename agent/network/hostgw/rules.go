@@ -260,8 +260,12 @@ func spansOf(elements []nftables.SetElement) (out []span) {
 
 // remove deletes the table, if there is one.
 func (r *tableClient) remove(name string) error {
-	return r.with(func(c *nft.Conn) error {
+	err := r.with(func(c *nft.Conn) error {
 		c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: name})) // add it first: deleting a missing table fails
 		return c.Flush()
 	})
+	if errors.Is(err, unix.EOPNOTSUPP) { // the kernel has no nftables for IPv4, so the table cannot exist
+		return nil
+	}
+	return err
 }
