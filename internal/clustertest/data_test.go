@@ -118,7 +118,8 @@ spec:
   volumes: [{name: disk, emptyDir: {}}, {name: part, emptyDir: {}}, {name: memory, emptyDir: {medium: Memory}}]
   containers:
   - name: main
-    command: [sh, -c, 'for v in disk part memory; do echo x >>/mnt/$v/f; done; echo start $(wc -l </mnt/disk/f); touch /tmp/up; exec sleep 3600']
+    command: [sh, -c]
+    args: ['for v in disk part memory; do echo x >>/mnt/$v/f; done; echo start $(wc -l </mnt/disk/f); touch /tmp/up; exec sleep 3600']
     startupProbe: {exec: {command: [test, -e, /tmp/up]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 30}
     volumeMounts:
     - {name: disk, mountPath: /mnt/disk}
