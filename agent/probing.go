@@ -48,6 +48,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 // buildProber builds the prober and its two output queues: a.reports for the agent's pod runner, and a.results for the coordinator.
 func (a *Agent) buildProber(context.Context) (err error) {
 	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewProbeReports(), session.NewResults()
+	a.onStop(a.attempter.Wait)
 	a.probing, err = NewProbing(prober.Config{
 		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,
 		Result: a.results.AddAttempt, StateChanged: a.results.SetState, Overload: a.reportOverload, Log: a.log,

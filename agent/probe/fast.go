@@ -32,8 +32,6 @@ const (
 	sweepInterval = 50 * time.Millisecond
 	// maxEvents is the number of epoll events read at a time.
 	maxEvents = 64
-	// maxSpare limits the sockets that are kept for reuse.
-	maxSpare = 128
 )
 
 // Progress is the state of an attempt when Begin returns.
@@ -141,19 +139,20 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 	}
 	c := conns.Get().(*conn)
 	c.q, c.to, c.ctx, c.done, c.deadline = q, to, ctx, done, time.Now().Add(q.Probe.Timeout)
-	c.socket = a.poller.takeSocket(to)
+	if c.fd = -1; to.Addr().Is4() {
+		c.socket = a.sockets.take()
+	}
 	switch c.advance(nil) {
 	case finished:
 		result := c.result
-		a.poller.recycleSocket(c)
-		c.release()
+		c.release(a.sockets)
 		return result, Finished
 	case fallBack:
-		c.release()
+		c.release(a.sockets)
 		return Result{}, NotStarted
 	}
 	if err := a.poller.add(c); err != nil {
-		c.release()
+		c.release(a.sockets)
 		return errored(err), Finished
 	}
 	return Result{}, Pending
@@ -190,7 +189,9 @@ type conn struct {
 	connected bool
 	// peerClosed reports whether the peer has closed its side of the connection.
 	peerClosed bool
-	sent       int
+	// complete means that the whole HTTP response was read, so the peer has nothing more to send.
+	complete bool
+	sent     int
 	// read holds the part of the response that has arrived so far.
 	read []byte
 	// err is the socket's read or write error. If the socket is later passed to net/http, this error is passed with it.
@@ -214,10 +215,12 @@ type socket struct {
 
 var conns = sync.Pool{New: func() any { return &conn{} }}
 
-// release closes the socket and returns c to the pool. c must not be used afterwards.
-func (c *conn) release() {
-	if c.fd >= 0 {
+// release ends the connection and returns c to the pool. c must not be used afterwards.
+func (c *conn) release(sockets *socketPool) {
+	if c.complete && !c.peerClosed {
 		closeSocket(c.fd)
+	} else if c.fd >= 0 {
+		sockets.put(c.socket, c.to.Addr().Is4(), c.peerClosed)
 	}
 	*c = conn{request: c.request[:0]}
 	conns.Put(c)
@@ -381,9 +384,11 @@ func (c *conn) receive(buf []byte) stage {
 		n += max(0, got)
 		if err == nil {
 			var next stage
-			if next, c.result = evaluate(buf[:n], n == len(buf)); next == wait {
+			var h head
+			if next, c.result = h.evaluate(buf[:n], n == len(buf)); next == wait {
 				continue
 			} else if next == finished {
+				c.complete = n == h.size+h.contentLength
 				return finished
 			}
 		}
@@ -392,25 +397,24 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// evaluate examines the response bytes received so far. It decides whether the attempt is finished, must wait for more bytes, or
+// evaluate parses the response bytes received so far into h. It decides whether the attempt is finished, must wait for more bytes, or
 // needs net/http. The second argument is true if the read buffer is full.
-func evaluate(read []byte, full bool) (stage, Result) {
-	var head head
-	switch state := head.parse(read); {
+func (h *head) evaluate(read []byte, full bool) (stage, Result) {
+	switch state := h.parse(read); {
 	case state == unsupported, state == partial && full:
 		return fallBack, Result{}
 	case state == partial:
 		return wait, Result{}
 	}
-	switch want := min(head.contentLength, MaxOutput); {
-	case head.size+want > bufferSize:
+	switch want := min(h.contentLength, MaxOutput); {
+	case h.size+want > bufferSize:
 		return fallBack, Result{}
-	case len(read) < head.size+want:
+	case len(read) < h.size+want:
 		return wait, Result{}
-	case head.status >= 200 && head.status < 300:
-		return finished, Result{Outcome: spec.OutcomeSuccess, Output: string(read[head.size : head.size+want]), CPU: -1}
+	case h.status >= 200 && h.status < 300:
+		return finished, Result{Outcome: spec.OutcomeSuccess, Output: string(read[h.size : h.size+want]), CPU: -1}
 	}
-	return finished, failed("HTTP probe failed with statuscode: " + strconv.Itoa(head.status))
+	return finished, failed("HTTP probe failed with statuscode: " + strconv.Itoa(h.status))
 }
 
 // expire fails an attempt that has timed out or was canceled.
@@ -428,17 +432,17 @@ func (c *conn) expire() stage {
 
 // handOver lets net/http finish the probe attempt. It does not release c for reuse, because net/http may still use the buffer
 // c.read afterwards.
-func (c *conn) handOver(client *httpClient) {
+func (c *conn) handOver(client *httpClient) Result {
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
 	file := os.NewFile(uintptr(c.fd), "tcp")
 	defer file.Close()
+	defer client.sockets.putCopy(file, c.to.Addr().Is4())
 	req, err := request(ctx, c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	if err != nil {
-		c.done.Done(errored(err))
-		return
+		return errored(err)
 	}
-	c.done.Done(client.handOver(req, file, c.to, c.sent, c.read, c.err))
+	return client.handOver(req, file, c.to, c.sent, c.read, c.err)
 }
 
 // poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one goroutine for all of them.
@@ -452,8 +456,6 @@ type poller struct {
 	slots []slot
 	free  []int32
 	count int
-	// spare stores disconnected IPv4 sockets for reuse. Reusing a socket is 20% cheaper than closing it and opening a new one.
-	spare []socket
 	// serving is set while the serve goroutine is running.
 	serving bool
 	// nextDeadline is when to check for timeouts. No pending attempt has an earlier deadline.
@@ -513,30 +515,6 @@ func (w *poller) watch(c *conn, generation int32) error {
 	}
 	c.watched = true
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
-}
-
-// takeSocket returns a spare socket that can connect to the given address. If there is no such socket, the result's fd is -1.
-func (w *poller) takeSocket(to netip.AddrPort) (s socket) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if last := len(w.spare) - 1; last >= 0 && to.Addr().Is4() {
-		s, w.spare = w.spare[last], w.spare[:last]
-		return s
-	}
-	return socket{fd: -1}
-}
-
-// recycleSocket keeps the socket for reuse if the attempt succeeded and the peer has closed its side.
-func (w *poller) recycleSocket(c *conn) {
-	if c.result.Outcome != spec.OutcomeSuccess || !c.peerClosed || !c.to.Addr().Is4() || disconnect(c.fd) != nil {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.spare) < maxSpare {
-		w.spare = append(w.spare, c.socket)
-		c.fd = -1
-	}
 }
 
 func (w *poller) openLocked() error {
@@ -677,12 +655,11 @@ func (w *poller) finish(ended []*conn) {
 	w.mu.Unlock()
 	for _, c := range ended {
 		if c.next == fallBack {
-			go c.handOver(w.client)
+			go func() { c.done.Done(c.handOver(w.client)) }()
 			continue
 		}
 		done, result := c.done, c.result
-		w.recycleSocket(c)
-		c.release()
+		c.release(w.client.sockets)
 		done.Done(result)
 	}
 }

@@ -160,7 +160,7 @@ func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 	}
 }
 
-func TestSocketIsReusedAfterSuccessAndPeerClose(t *testing.T) {
+func TestSocketIsReusedAfterPeerClose(t *testing.T) {
 	a := New(nil)
 	// closing starts a server that sends its response and FIN in one packet.
 	closing := func(result string) int32 {
@@ -178,20 +178,17 @@ func TestSocketIsReusedAfterSuccessAndPeerClose(t *testing.T) {
 		})
 	}
 	good, bad, open := closing(responses[0]), closing(responses[3]), rawServer(t, responses[0], nil, hangs)
-	tcp := &Request{
-		Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}},
-	}
 	for i, c := range []struct {
 		q     *Request
 		want  string
 		spare int
 	}{
-		{get(good, nil), "ok", 1}, {get(good, nil), "ok", 1}, {get(open, nil), "ok", 0}, {get(good, nil), "ok", 1}, {tcp, "", 0},
-		{get(good, nil), "ok", 1}, {get(bad, nil), "HTTP probe failed with statuscode: 503", 0},
+		{get(good, nil), "ok", 1}, {get(good, nil), "ok", 1}, {get(open, nil), "ok", 0}, {get(good, nil), "ok", 1},
+		{get(good, nil), "ok", 1}, {get(bad, nil), "HTTP probe failed with statuscode: 503", 1},
 		{get(good, nil), "ok", 1}, {get(1, nil), `Get "http://127.0.0.1:1/": dial tcp 127.0.0.1:1: connect: connection refused`, 0},
 	} {
-		if got := a.Attempt(t.Context(), c.q); got.Output != c.want || len(a.poller.spare) != c.spare {
-			t.Errorf("%d: %q and %d spare sockets, want %q and %d", i, got.Output, len(a.poller.spare), c.want, c.spare)
+		if got := a.Attempt(t.Context(), c.q); got.Output != c.want || len(a.sockets.spare) != c.spare {
+			t.Errorf("%d: %q and %d spare sockets, want %q and %d", i, got.Output, len(a.sockets.spare), c.want, c.spare)
 		}
 	}
 }
@@ -283,8 +280,8 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 	port := port32(t)
 	a := New(nil)
-	// Run one attempt first, so that the poller creates its epoll instance. Use a failing server, so that no socket is kept for reuse.
-	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil))
+	// Run one attempt first, so that the poller creates its epoll instance. The server stays open, so no socket is kept for reuse.
+	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, hangs), nil))
 	none := was
 	none.Cur = 3
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {

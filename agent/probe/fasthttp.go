@@ -73,7 +73,7 @@ func (c *httpClient) dialContext(ctx context.Context, network, addr string) (con
 			return conn, nil
 		}
 	}
-	return c.dialer.DialContext(ctx, network, addr)
+	return c.sockets.dial(ctx, network, addr)
 }
 
 // resumedConn makes a partly used socket look new to net/http. Write skips the bytes that were already sent, and Read first

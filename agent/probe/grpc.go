@@ -2,7 +2,6 @@ package probe
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"time"
@@ -30,12 +29,12 @@ const (
 func (a *Attempter) health(ctx context.Context, address string, action *spec.GRPCAction, timeout time.Duration) Result {
 	creds := insecure.NewCredentials()
 	if action.Mode == spec.ModeTLS {
-		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}) //nolint:gosec // probes do not verify certificates
+		creds = credentials.NewTLS(tlsConfig())
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return a.dial.DialContext(ctx, "tcp", address)
+			return a.sockets.dial(ctx, "tcp", address)
 		}),
 		grpc.WithUserAgent(UserAgent),
 		grpc.WithNoProxy(), grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(),

@@ -22,32 +22,31 @@ const maxRequests = 10
 // maxHeader limits the size of the response headers, in bytes.
 const maxHeader = 1 << 20
 
-// tlsSessions limits the cache for TLS session resumption. An entry takes a few KiB.
-const tlsSessions = 1024
+// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). They have
+// no session cache, because a resumed handshake succeeds without the server's certificate and key.
+func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
 
 // httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
 type httpClient struct {
 	client *http.Client
 	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/probes.md).
-	h2c    *http.Client
-	dialer *net.Dialer
+	h2c     *http.Client
+	sockets *socketPool
 }
 
-func newHTTPClient(d *net.Dialer) *httpClient {
-	c := &httpClient{dialer: d}
-	// Resuming TLS sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3 of docs/probes.md).
-	cfg := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
+func newHTTPClient(sockets *socketPool) *httpClient {
+	c := &httpClient{sockets: sockets}
 	c.client = &http.Client{
 		Transport: &http.Transport{
 			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
-			TLSClientConfig:        cfg,
+			TLSClientConfig:        tlsConfig(),
 			TLSHandshakeTimeout:    10 * time.Second,
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,
 		},
 		CheckRedirect: checkRedirect,
 	}
-	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: d.DialContext,
+	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: sockets.dial,
 		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
 	h2c.Protocols.SetUnencryptedHTTP2(true)
 	c.h2c = &http.Client{Transport: h2c, CheckRedirect: checkRedirect}

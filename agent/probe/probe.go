@@ -4,7 +4,7 @@
 // [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
 //
 // TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
-// the same results as the standard path (probe.go, http.go) with less CPU.
+// the same results as the standard path (probe.go, http.go) with less CPU. Both paths end their connections in close.go.
 package probe
 
 import (
@@ -64,9 +64,9 @@ type Execer interface {
 
 // Attempter executes probe attempts. It is safe for concurrent use.
 type Attempter struct {
-	exec Execer
-	http *httpClient
-	dial *net.Dialer
+	exec    Execer
+	http    *httpClient
+	sockets *socketPool
 	// noFastPath makes all attempts use the packages net and net/http. Tests set it to compare their results with those of fast.go.
 	noFastPath bool
 	poller     poller
@@ -74,9 +74,8 @@ type Attempter struct {
 
 // New returns an Attempter that runs exec probes with e.
 func New(e Execer) *Attempter {
-	d := &net.Dialer{KeepAlive: -1}
-	client := newHTTPClient(d)
-	return &Attempter{exec: e, http: client, dial: d, poller: poller{client: client}}
+	client := newHTTPClient(&socketPool{})
+	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client}}
 }
 
 func errored(err error) Result {
@@ -168,7 +167,7 @@ func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 
 // connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/probes.md).
 func (a *Attempter) connect(ctx context.Context, address string) Result {
-	conn, err := a.dial.DialContext(ctx, "tcp", address)
+	conn, err := a.sockets.dial(ctx, "tcp", address)
 	if err != nil {
 		return failed(err.Error())
 	}

@@ -24,12 +24,19 @@ func connect(fd int, to netip.AddrPort) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// disconnect closes the connection gracefully and makes the socket reusable. Call it only after the peer has closed its side.
-// Otherwise the peer receives a reset.
+// shutdown sends FIN. The socket can still receive.
+func shutdown(fd int) error {
+	return errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0))
+}
+
+// discard drops up to limit received bytes without copying them. It returns 0 at the end of the stream, and -1 with an error.
+func discard(fd, limit int) (int, error) {
+	n, _, err := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd), 0, uintptr(limit), unix.MSG_TRUNC, 0, 0)
+	return int(n), errnoErr(0, 0, err)
+}
+
+// disconnect makes a socket reusable. Call it only after both sides have sent FIN. Otherwise the peer receives a reset.
 func disconnect(fd int) error {
-	if err := errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
-		return err
-	}
 	at := unix.RawSockaddrInet4{Family: unix.AF_UNSPEC}
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }

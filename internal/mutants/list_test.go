@@ -23,6 +23,7 @@ var mutants = []mutant{
 	// Probe handlers.
 	{"3.1.2", probeGo, `cmp.Or(given, pod)`, `cmp.Or(pod, given)`},
 	{"3.1.3", probeGo, `if n < 1 || n > 65535 {`, `if n < 1 {`},
+	{"3.1.4", fastGo, `c.complete = n == h.size+h.contentLength`, `c.complete = true`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},
 	{"3.2.3", probeGo, `string(res.Stdout) + string(res.Stderr)`, `string(res.Stderr) + string(res.Stdout)`},
 	{
@@ -34,7 +35,7 @@ var mutants = []mutant{
 	{"3.3.4", httpGo, `if a.Protocol == spec.ProtocolHTTP2 {`, `if false {`},
 	{"3.3.6", httpGo, `const maxRequests = 10`, `const maxRequests = 11`},
 	{"3.3.7", httpGo, `if req.URL.Hostname() != via[0].URL.Hostname() {`, `if false {`},
-	{"3.3.8", fastGo, `case head.status >= 200 && head.status < 300:`, `case head.status >= 200:`},
+	{"3.3.8", fastGo, `case h.status >= 200 && h.status < 300:`, `case h.status >= 200:`},
 	{"3.3.10", httpGo, `return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))`, `return errored(err)`},
 	{"3.3.10", fastGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
 	{"3.4.1", fastGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},

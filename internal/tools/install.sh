@@ -1,8 +1,8 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, redis for the shop example, Prometheus for the alert rules, Chromium to open load tests' reports,
-# and grpcurl, Python and protoc for the examples of the API.
+# nft to list rules, redis for the shop example, Node as a server for probes, Prometheus for the alert rules,
+# Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -13,6 +13,7 @@ need setpriv util-linux
 need systemd-analyze systemd
 need busybox busybox-static
 need redis-server redis-server
+need node nodejs
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus
 need protoc protobuf-compiler

@@ -178,9 +178,10 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, lo
 			}
 			local = o.local(t, host)
 		}
-		start := time.Now()
-		answer := probe.New(local).Attempt(ctx, &probe.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
+		attempter, start := probe.New(local), time.Now()
+		answer := attempter.Attempt(ctx, &probe.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
 		a := spec.Attempt{Start: start, Outcome: answer.Outcome, Duration: time.Since(start), CPU: answer.CPU, Lag: -1, Output: answer.Output}
+		attempter.Wait()
 		if ctx.Err() != nil {
 			return tried, failed, ctx.Err()
 		}
