@@ -8,8 +8,11 @@ import (
 	"log/slog"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -18,6 +21,9 @@ const (
 	// queueSize limits the number of events that wait to be written. If the queue is full, new events are dropped, because the
 	// oldest events usually show the cause of a problem.
 	queueSize = 4096
+	// maxEventBytes limits the encoded size of an event, and so the queue to 32 MiB. A full batch then fits into one commit. The
+	// events of internal/event are much smaller.
+	maxEventBytes = 8 << 10
 )
 
 // Writer writes events in the background.
@@ -35,9 +41,13 @@ func New(s store.Store, log *slog.Logger) *Writer {
 	return &Writer{store: s, log: log, in: make(chan spec.Event, queueSize)}
 }
 
-// Write queues events without blocking. It reports how many were dropped because the queue was full.
+// Write queues events without blocking. It reports how many were dropped because the queue was full or they were too large.
 func (w *Writer) Write(events ...spec.Event) (dropped int) {
 	for _, e := range events {
+		if proto.Size(wire.EventToProto(&e)) > maxEventBytes {
+			dropped++
+			continue
+		}
 		select {
 		case w.in <- e:
 		default:
@@ -45,7 +55,7 @@ func (w *Writer) Write(events ...spec.Event) (dropped int) {
 		}
 	}
 	if dropped > 0 {
-		w.log.Warn("events dropped", "count", dropped, "queue", queueSize)
+		w.log.Warn("events dropped", "count", dropped, "queue", queueSize, "max_event_bytes", maxEventBytes)
 	}
 	return dropped
 }

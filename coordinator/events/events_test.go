@@ -163,6 +163,19 @@ func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
 	})
 }
 
+func TestOversizedEventIsDropped(t *testing.T) {
+	bubble(t, func(w *Writer, s *countingStore, run func()) {
+		large := event("large", 1)
+		large.Annotations = map[string]string{"a": string(make([]byte, maxEventBytes))}
+		dropped := w.Write(large, event("small", 1))
+		run()
+		_, keptLarge := stored(t, s, "large")
+		if _, keptSmall := stored(t, s, "small"); dropped != 1 || keptLarge || !keptSmall {
+			t.Errorf("%d dropped; kept: large %v, small %v", dropped, keptLarge, keptSmall)
+		}
+	})
+}
+
 func TestFailedWriteDoesNotBlockLaterEvents(t *testing.T) {
 	bubble(t, func(w *Writer, s *countingStore, run func()) {
 		run()

@@ -142,7 +142,7 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 			w.names[pod.UID] = pod.Key()
 		}
 	}
-	w.seen = v
+	w.seen = v.Only(store.Pods)
 	w.reported[node] = true
 	for _, h := range all {
 		p, ok := fleet.LookupPod(v, w.names[h.UID])

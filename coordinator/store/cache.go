@@ -9,6 +9,7 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,8 +23,11 @@ const (
 	// The records of each family are kept in a copy-on-write hash table. The table consists of pages, and each page consists of
 	// buckets. A change copies only one page and one bucket.
 	pages, buckets = 256, 64
-	// maxHistory is the number of changes kept for resuming subscriptions.
+	// maxHistory is the number of changes kept for resuming subscriptions. Only their keys are kept, which takes about 5 MiB.
 	maxHistory = 1 << 15
+	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. A change counts with Change.Size plus
+	// changeBytes, which covers a long key. The limit also applies without records, because such a subscriber may keep old objects.
+	maxUnreadBytes, changeBytes = 64 << 20, 512
 	// The delay before restarting a failed watch doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 	// progressInterval is how long Wait blocks before it requests a progress notification from the store.
@@ -313,7 +317,7 @@ type Cache struct {
 	reached    int64         // the store has confirmed that c.view is up to date until this revision
 	requesting bool          // true while a call of store.Progress is running
 	subs       map[*Subscription]struct{}
-	ring       []Changes // the latest batches of changes, oldest first
+	ring       []Changes // the latest batches of changes without their records, oldest first
 	size       int       // number of changes in ring
 	from       int64     // c.ring contains every change after this revision
 }
@@ -446,12 +450,15 @@ func (c *Cache) publishLocked(v *View) {
 }
 
 func (c *Cache) apply(changes Changes) {
-	next := c.View().with(changes)
+	next, keys := c.View().with(changes), Changes{Revision: changes.Revision, Changes: slices.Clone(changes.Changes)}
+	for i := range keys.Changes {
+		keys.Changes[i].Record = nil
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.publishLocked(next)
 	if len(changes.Changes) > 0 {
-		c.ring, c.size = append(c.ring, changes), c.size+len(changes.Changes)
+		c.ring, c.size = append(c.ring, keys), c.size+len(changes.Changes)
 	}
 	for c.size > maxHistory {
 		c.from, c.size = c.ring[0].Revision, c.size-len(c.ring[0].Changes)
@@ -459,7 +466,11 @@ func (c *Cache) apply(changes Changes) {
 		c.ring = c.ring[1:]
 	}
 	for s := range c.subs {
-		s.deliverLocked(changes)
+		if s.records {
+			s.deliverLocked(changes)
+		} else {
+			s.deliverLocked(keys)
+		}
 	}
 }
 
@@ -508,20 +519,28 @@ func (c *Cache) Changed() <-chan struct{} {
 	return c.changed
 }
 
-// Subscription delivers changes in order. It is dropped if its buffer overflows, and can then be resumed with SubscribeAfter.
+// Subscription delivers changes in order. It is dropped if its buffer overflows or its unread changes exceed 64 MiB. It can then be
+// resumed with SubscribeAfter.
 type Subscription struct {
 	cache    *Cache
 	c        chan Changes
 	interest Interest
-	// cache.mu guards these fields.
-	seen    int64
-	dropped bool
+	records  bool         // the changes include their records
+	unread   atomic.Int64 // the size of the changes in c, in bytes
+	limit    int64        // the largest allowed value of unread
+	seen     int64        // guarded by cache.mu
+	dropped  context.Context
+	drop     context.CancelFunc
 }
 
-// Subscribe returns the current view and a subscription to all later changes. The parameter buffer is the number of batches of
-// changes that the subscription can queue.
+// Subscribe returns the current view and a subscription to all later changes, with their records. The parameter buffer is the number
+// of batches of changes that the subscription can queue.
 func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
-	return c.SubscribeTo(Interest{}, buffer)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.subscribeLocked(Interest{}, c.View().revision, buffer)
+	s.records = true
+	return c.View(), s
 }
 
 // followBuffer is the maximum number of batches of changes that Follow queues. If more arrive, Follow starts again from the current view.
@@ -553,7 +572,8 @@ func (i *Interest) matches(k *Key) bool {
 		(i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
 }
 
-// SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space.
+// SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space. The changes have no
+// records: look up their keys in the current view.
 func (c *Cache) SubscribeTo(i Interest, buffer int) (*View, *Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -562,7 +582,8 @@ func (c *Cache) SubscribeTo(i Interest, buffer int) (*View, *Subscription) {
 }
 
 func (c *Cache) subscribeLocked(i Interest, after int64, buffer int) *Subscription {
-	s := &Subscription{cache: c, c: make(chan Changes, buffer), interest: i, seen: after}
+	s := &Subscription{cache: c, c: make(chan Changes, buffer), interest: i, seen: after, limit: maxUnreadBytes}
+	s.dropped, s.drop = context.WithCancel(context.Background())
 	c.subs[s] = struct{}{}
 	return s
 }
@@ -578,9 +599,11 @@ func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscri
 	first, _ := slices.BinarySearchFunc(c.ring, revision+1, func(b Changes, r int64) int { return cmp.Compare(b.Revision, r) })
 	missed := c.ring[first:]
 	s := c.subscribeLocked(i, revision, buffer+len(missed))
+	s.limit = math.MaxInt64
 	for _, batch := range missed {
 		s.deliverLocked(batch)
 	}
+	s.limit = maxUnreadBytes + s.unread.Load() // maxHistory already limits the missed changes
 	return s, nil
 }
 
@@ -612,6 +635,10 @@ func (s *Subscription) deliverLocked(c Changes) {
 		s.seen = c.Revision
 		return
 	}
+	if size := c.size(); s.unread.Add(size) > max(s.limit, size) { // a single batch always fits
+		s.dropLocked()
+		return
+	}
 	select {
 	case s.c <- c:
 		s.seen = c.Revision
@@ -620,8 +647,18 @@ func (s *Subscription) deliverLocked(c Changes) {
 	}
 }
 
+func (c Changes) size() (bytes int64) {
+	for i := range c.Changes {
+		bytes += changeBytes + int64(c.Changes[i].Size)
+	}
+	return bytes
+}
+
+// OnDrop calls f in its own goroutine when the cache drops the subscription. A blocked subscriber can use it to free memory.
+func (s *Subscription) OnDrop(f func()) { context.AfterFunc(s.dropped, f) }
+
 func (s *Subscription) dropLocked() {
-	s.dropped = true
+	s.drop()
 	delete(s.cache.subs, s)
 	close(s.c)
 }
@@ -635,7 +672,7 @@ func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 			case <-ctx.Done():
 				return
 			case c, ok := <-s.c:
-				if !ok || !yield(c) {
+				if s.unread.Add(-c.size()); !ok || !yield(c) {
 					return
 				}
 			}
@@ -655,7 +692,7 @@ func (s *Subscription) Revision() int64 {
 func (s *Subscription) Err() error {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
-	if s.dropped {
+	if s.dropped.Err() != nil {
 		return fmt.Errorf("%w: resume after revision %d", ErrSlow, s.seen)
 	}
 	return nil

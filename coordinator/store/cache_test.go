@@ -104,9 +104,10 @@ func content(v *store.View) map[string]string {
 	return out
 }
 
-// follow applies the buffered changes of a subscription to a map.
-func follow(t tester, ctx context.Context, sub *store.Subscription, have map[string]string) {
-	ctx, cancel := context.WithCancel(ctx)
+// follow applies the buffered changes of a subscription to a map. If a change has no record, it reads the record from the cache.
+func (b *bench) follow(sub *store.Subscription, have map[string]string) {
+	t := b.t
+	ctx, cancel := context.WithCancel(b.ctx)
 	time.AfterFunc(time.Second, cancel)
 	last := int64(0)
 	for changes := range sub.C(ctx) {
@@ -115,6 +116,9 @@ func follow(t tester, ctx context.Context, sub *store.Subscription, have map[str
 				t.Errorf("a change of revision %d after one of %d in a batch of %d", c.Revision, last, changes.Revision)
 			}
 			last = c.Revision
+			if c.Record == nil {
+				c.Record = b.View().Lookup(c.Key)
+			}
 			if c.Record == nil {
 				delete(have, c.Key.Name)
 			} else {
@@ -229,7 +233,7 @@ func TestViewAndSubscriptionMissNothingBetweenThem(t *testing.T) {
 		v, sub := b.Subscribe(1000)
 		defer sub.Close()
 		have := content(v)
-		follow(t, b.ctx, sub, have)
+		b.follow(sub, have)
 		if diff := cmp.Diff(content(b.View()), have); diff != "" || len(have) != 50 {
 			t.Errorf("the subscriber's copy differs:\n%s", diff)
 		}
@@ -243,7 +247,7 @@ func TestSlowSubscriberIsDroppedAndCanResume(t *testing.T) {
 		for i := range 5 {
 			b.wait(b.set(fmt.Sprint(i), "n1"))
 		}
-		follow(t, b.ctx, sub, have)
+		b.follow(sub, have)
 		if err := sub.Err(); !errors.Is(err, store.ErrSlow) || len(have) != 2 {
 			t.Fatalf("%v with %d of 5 changes, want ErrSlow with the 2 that were buffered", err, len(have))
 		}
@@ -252,7 +256,7 @@ func TestSlowSubscriberIsDroppedAndCanResume(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer again.Close()
-		follow(t, b.ctx, again, have)
+		b.follow(again, have)
 		if diff := cmp.Diff(content(b.View()), have); diff != "" || again.Err() != nil {
 			t.Errorf("%v; after the resumption:\n%s", again.Err(), diff)
 		}
@@ -272,7 +276,7 @@ func TestSubscribeAfterSkipsChangesUpToRevision(t *testing.T) {
 		b.set("c", "n1")
 		b.wait(b.set("d", "n1"))
 		have := map[string]string{}
-		follow(t, b.ctx, ahead, have)
+		b.follow(ahead, have)
 		if diff := cmp.Diff(map[string]string{"d": fmt.Sprint("n1@", seen+3)}, have); diff != "" {
 			t.Error(diff)
 		}
@@ -309,6 +313,27 @@ func TestOnlyRecentChangesAreRemembered(t *testing.T) {
 	})
 }
 
+func TestOnlySubscribeKeepsRecords(t *testing.T) {
+	bubble(t, func(b *bench) {
+		_, records := b.Subscribe(1)
+		_, keys := b.SubscribeTo(store.Interest{}, 1)
+		revision := b.set("a", "n1")
+		b.wait(revision)
+		history, err := b.SubscribeAfter(store.Interest{}, revision-1, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, sub := range []*store.Subscription{records, keys, history} {
+			for changes := range sub.C(b.ctx) {
+				if c := changes.Changes[0]; c.Key != key("a") || (c.Record != nil) != (sub == records) {
+					t.Errorf("subscription %d delivers %+v", i, c)
+				}
+				break
+			}
+		}
+	})
+}
+
 func TestHistoryStartsAtFirstView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := memory.New()
@@ -326,7 +351,7 @@ func TestHistoryStartsAtFirstView(t *testing.T) {
 			defer sub.Close()
 			b.wait(b.set("b", "n1"))
 			have := map[string]string{}
-			follow(t, b.ctx, sub, have)
+			b.follow(sub, have)
 			if diff := cmp.Diff(map[string]string{"b": fmt.Sprint("n1@", start+1)}, have); diff != "" {
 				t.Error(diff)
 			}
@@ -344,7 +369,7 @@ func TestSubscriptionBeforeFirstViewIsDropped(t *testing.T) {
 		_, early := cache.Subscribe(10)
 		go cache.Run(ctx)
 		have := map[string]string{}
-		follow(t, ctx, early, have)
+		(&bench{Cache: cache, t: t, ctx: ctx}).follow(early, have)
 		if err := early.Err(); !errors.Is(err, store.ErrSlow) || len(have) != 0 {
 			t.Errorf("%v with %v, want ErrSlow: the first view cannot be delivered as changes", err, have)
 		}
@@ -370,7 +395,7 @@ func TestSeenPartOfBatchIsSkipped(t *testing.T) {
 		}
 		defer sub.Close()
 		have := map[string]string{}
-		follow(t, b.ctx, sub, have)
+		b.follow(sub, have)
 		if diff := cmp.Diff(map[string]string{"b": fmt.Sprint("n1@", last)}, have); diff != "" {
 			t.Error(diff)
 		}
@@ -412,7 +437,7 @@ func TestBrokenWatchIsRestarted(t *testing.T) {
 				b.faults.BreakWatches(broken)
 				b.faults.ReleaseWatches()
 				b.wait(last)
-				follow(t, b.ctx, sub, have)
+				b.follow(sub, have)
 				want := content(b.View())
 				if diff := cmp.Diff(want, have); diff != "" || len(want) != 3 {
 					t.Errorf("the subscriber's copy of %v differs:\n%s", want, diff)
@@ -505,14 +530,14 @@ func runFaultSteps(rt *rapid.T, b *bench, steps []step, buffer int) {
 	v, sub := b.Subscribe(buffer)
 	have := content(v)
 	catchUp := func() {
-		follow(rt, b.ctx, sub, have)
+		b.follow(sub, have)
 		for sub.Err() != nil {
 			after, err := b.SubscribeAfter(store.Interest{}, sub.Revision(), buffer)
 			if err != nil {
 				rt.Fatalf("resume: %v", err)
 			}
 			sub = after
-			follow(rt, b.ctx, sub, have)
+			b.follow(sub, have)
 		}
 	}
 	for _, s := range steps {

@@ -239,7 +239,9 @@ type Changes struct {
 // Change is one put or delete.
 type Change struct {
 	Key Key
-	// Record is nil for a delete.
+	// Record is nil for a delete. It is always nil in the changes from Cache.SubscribeTo and Cache.SubscribeAfter.
 	Record   *Record
 	Revision int64
+	// Size is the encoded size of the record in bytes, or 0 if it is unknown.
+	Size int
 }

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxSpecs limits the number of cached specs. When the cache is full, all entries are removed. This costs little, because
-	// pods with the same spec are usually decoded at about the same time.
-	maxSpecs = 4096
+	// maxSpecBytes limits the encoded size of all cached specs. When the cache is full, all entries are removed. This costs little,
+	// because pods with the same spec are usually decoded at about the same time.
+	maxSpecBytes = 1 << 20
 	// maxSharedSpec limits the encoded size of a cached spec, in bytes.
 	maxSharedSpec = 16 << 10
 )
@@ -23,6 +23,8 @@ type SpecCache struct {
 	mu sync.Mutex
 	// specs is keyed by the encoded spec.
 	specs map[string]spec.PodSpec
+	// size is the total length of the keys.
+	size int
 }
 
 // decode decodes a stored pod. If s is nil, the pod is decoded without a cache.
@@ -46,8 +48,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.specs == nil || len(s.specs) == maxSpecs {
-		s.specs = map[string]spec.PodSpec{}
+	if s.size += len(encoded); s.specs == nil || s.size > maxSpecBytes {
+		s.specs, s.size = map[string]spec.PodSpec{}, len(encoded)
 	}
 	s.specs[string(encoded)] = v.(*spec.Pod).Spec
 	return v, nil

@@ -3,6 +3,7 @@ package wire
 import (
 	"reflect"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -41,10 +42,14 @@ func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	if &a.Spec.Containers[0] == &other.Spec.Containers[0] {
 		t.Error("different specs share memory")
 	}
-	for i := range maxSpecs {
-		decoded(pod("more", strconv.Itoa(i)))
+	for i := range 500 {
+		decoded(pod("more", strconv.Itoa(i)+strings.Repeat("x", 10<<10)))
 	}
-	if n := len(shared.Specs.specs); n > maxSpecs {
-		t.Errorf("the cache has %d specs, want at most %d", n, maxSpecs)
+	size := 0
+	for encoded := range shared.Specs.specs {
+		size += len(encoded)
+	}
+	if size == 0 || size > maxSpecBytes {
+		t.Errorf("the cache has %d bytes, want at most %d", size, maxSpecBytes)
 	}
 }

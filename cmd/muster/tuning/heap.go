@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"strings"
 	"sync"
 	"unsafe"
@@ -30,7 +31,7 @@ func ReduceGCPercent(env cli.Env) {
 }
 
 const (
-	// startupGCPercent is the GOGC value while a coordinator loads its store and agents reconnect. It is high, because each
+	// startupGCPercent is the highest GOGC value while a coordinator loads its store and agents reconnect. It is high, because each
 	// garbage collection scans all loaded data and delays the agents.
 	startupGCPercent = 200
 	// heapPerStoreByte is the ratio of the coordinator's peak heap size during startup to the size of etcd's database file.
@@ -50,13 +51,33 @@ type Heap struct {
 	addr uintptr
 	// size is the length in bytes of the range at addr. It is 0 if no huge pages are requested.
 	size uintptr
+	// adapting is true while adaptGCPercent runs after each garbage collection.
+	adapting bool
+}
+
+// adaptGCPercent chooses GOGC during startup, and runs again after the next garbage collection. A collection costs time only for memory
+// that contains pointers. So a heap of many small objects gets startupGCPercent, and a heap of large values gets steadyGCPercent.
+func (h *Heap) adaptGCPercent(struct{}) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.adapting {
+		return
+	}
+	heap := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}, {Name: "/gc/heap/live:bytes"}}
+	metrics.Read(heap)
+	percent := 2 * startupGCPercent * heap[0].Value.Uint64() / max(1, heap[1].Value.Uint64()) // the highest value from half the heap on
+	debug.SetGCPercent(int(min(max(percent, steadyGCPercent), startupGCPercent)))
+	runtime.AddCleanup(new(*byte), h.adaptGCPercent, struct{}{})
 }
 
 // BeginStartup prepares the heap for loading a store of the given size in bytes. It makes garbage collections rarer, unless GOGC
 // is set. For a large store, it also requests huge pages. With normal 4 KiB pages, page faults take a third of the loading time.
 func (h *Heap) BeginStartup(storeBytes int64) {
 	if h.Env.Getenv("GOGC") == "" {
-		debug.SetGCPercent(startupGCPercent)
+		h.mu.Lock()
+		h.adapting = true
+		h.mu.Unlock()
+		h.adaptGCPercent(struct{}{})
 	}
 	if storeBytes < minHugePageStore || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
 		return
@@ -93,7 +114,7 @@ func hugePagesOnRequest() bool {
 // heap memory in RAM.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
-	if h.size > 0 {
+	if h.adapting = false; h.size > 0 {
 		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // on failure, the process just uses more memory
 		h.size = 0
 	}

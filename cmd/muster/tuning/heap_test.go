@@ -6,8 +6,10 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
@@ -80,4 +82,29 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	if flags := vmFlags(t, address); strings.Contains(strings.Join(flags, " "), "hg") {
 		t.Errorf("after startup, with the flags %v", flags)
 	}
+}
+
+func TestStartupAllowsMuchGarbageOnlyForAHeapOfPointers(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(100))
+	await := func(heap any, want uint64) {
+		t.Helper()
+		percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
+		for end := time.Now().Add(10 * time.Second); ; {
+			runtime.GC()
+			time.Sleep(10 * time.Millisecond)
+			if metrics.Read(percent); percent[0].Value.Uint64() == want {
+				break
+			}
+			if time.Now().After(end) {
+				t.Fatalf("GOGC is %d with a heap of %T, want %d", percent[0].Value.Uint64(), heap, want)
+			}
+		}
+		runtime.KeepAlive(heap)
+	}
+	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
+	h.BeginStartup(0)
+	await(make([]byte, 64<<20), steadyGCPercent)
+	await(make([]*int, 8<<20), startupGCPercent)
+	h.EndStartup()
+	await(make([]*int, 8<<20), steadyGCPercent)
 }

@@ -17,8 +17,8 @@ func populatedDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	s := open(t, dir, 0)
-	for i := range 50 {
-		key := store.Key{Family: store.Config, Name: string(rune('a' + i))}
+	for i := range 3 * snapshotEntries / 2 { // so that the log contains a snapshot
+		key := store.Key{Family: store.Config, Name: string(rune('a' + i%50))}
 		if _, err := s.Commit(t.Context(),
 			store.Txn{Then: []store.Write{{Key: key, Value: &spec.Blob{Data: bytes.Repeat([]byte("x"), 1000)}}}}); err != nil {
 			t.Fatal(err)
@@ -49,7 +49,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 			at := bytes.LastIndex(db, []byte(root+"config/a"))
 			db[at-1] = 0xff // corrupt the length of the record's key
 		},
-		"the log": func(_, log []byte) { log[bytes.Index(log, []byte(root+"config/a"))+100] ^= 1 },
+		"the log": func(_, log []byte) { log[bytes.LastIndex(log, []byte(root+"config/a"))+100] ^= 1 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -31,6 +31,15 @@ import (
 // startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
+// These constants limit the Raft entries in memory. An entry contains one whole write. etcd's defaults, 10,000 and 5,000, keep
+// gigabytes of old objects.
+const (
+	// snapshotEntries is the number of entries between two snapshots. At a start, etcd loads all entries since the last one.
+	snapshotEntries = 100
+	// catchUpEntries is the number of entries that stay in memory after a snapshot. Only other members would need them.
+	catchUpEntries = 1
+)
+
 // These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
 	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in about
@@ -87,6 +96,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec.QuotaBackendBytes = cfg.QuotaBytes
 	ec.MaxWalFiles = 1                 // no other member needs old WAL files, and etcd reads all of them at start-up
 	ec.TickMs, ec.ElectionMs = 10, 100 // a single member then elects itself in 0.1 s instead of 1 s
+	ec.SnapshotCount, ec.SnapshotCatchUpEntries = snapshotEntries, catchUpEntries
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}))

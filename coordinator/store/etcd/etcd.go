@@ -37,10 +37,14 @@ const (
 	requestTimeout = 10 * time.Second
 	// reclaimTimeout limits Reclaim, except for the defragmentation, which cannot be interrupted.
 	reclaimTimeout = 2 * time.Minute
-	// listPage is the number of records per request when List reads from an external etcd. It is large, because etcd counts all
+	// firstPage is the number of records in the first request for a family. It is small, because each record can be 1 MiB.
+	firstPage = 16
+	// pageBytes is the size that later requests aim for. etcd can limit a response only by its number of records.
+	pageBytes = 8 << 20
+	// listPage is the most records per request when List reads from an external etcd. It is large, because etcd counts all
 	// remaining keys on every request.
 	listPage = 20_000
-	// embeddedPage is the number of records per request when List reads from the embedded etcd.
+	// embeddedPage is the most records per request when List reads from the embedded etcd.
 	embeddedPage = 100_000
 	// decodeBatch is the number of records that one goroutine decodes.
 	decodeBatch = 1000
@@ -57,7 +61,7 @@ type Store struct {
 	client *clientv3.Client
 	codec  Codec
 	log    *slog.Logger
-	page   int // page size of List
+	page   int // largest page size of List
 
 	server   *embed.Etcd // nil for an external etcd
 	stopping *atomic.Bool
@@ -261,13 +265,14 @@ func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error
 	return err
 }
 
-// read lists the keys under the prefixes, and passes them to the callback in pages of the given size. It reads all pages at the
-// same revision, and returns that revision.
+// read lists the keys under the prefixes, and passes them to the callback in pages of at most size records. It reads all pages
+// at the same revision, and returns that revision. Within a family, the pages grow until they reach pageBytes.
 func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
 	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
-		for from, end := prefix, clientv3.GetPrefixRangeEnd(prefix); ; {
-			resp, err := s.get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(size)), clientv3.WithRev(revision))
+		prefixEnd := clientv3.GetPrefixRangeEnd(prefix)
+		for from, end, limit := prefix, prefixEnd, firstPage; from != prefixEnd; {
+			resp, err := s.get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(limit)), clientv3.WithRev(revision))
 			if err != nil {
 				return 0, fmt.Errorf("list %s: %w", prefix, err)
 			}
@@ -276,9 +281,16 @@ func (s *Store) read(ctx context.Context, prefixes []string, size int, page func
 				return 0, err
 			}
 			if !resp.More {
-				break
+				from, end, limit = end, prefixEnd, firstPage
+				continue
 			}
-			from = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
+			last, bytes := string(resp.Kvs[len(resp.Kvs)-1].Key), 1
+			for _, kv := range resp.Kvs {
+				bytes += len(kv.Value)
+			}
+			family, _, _ := strings.Cut(last[len(root):], "/")
+			from, end = last+"\x00", clientv3.GetPrefixRangeEnd(root+family+"/")
+			limit = max(1, min(size, 2*limit, limit*pageBytes/bytes))
 		}
 	}
 	return revision, nil
@@ -399,7 +411,7 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 			if !ok {
 				continue
 			}
-			c := store.Change{Key: k, Revision: e.Kv.ModRevision}
+			c := store.Change{Key: k, Revision: e.Kv.ModRevision, Size: len(e.Kv.Value)}
 			if e.Type == clientv3.EventTypePut {
 				r, err := decode(s.codec, k, e.Kv.Value, e.Kv.ModRevision, e.Kv.CreateRevision)
 				if err != nil {

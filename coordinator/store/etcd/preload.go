@@ -56,14 +56,11 @@ var (
 	errPreloadUnusable = errors.New("the preloaded records are missing or out of date")
 )
 
-// blockBytes is the size of the buffers into which readFile copies the database's contents.
-const blockBytes = 1 << 20
-
 // revisionBytes is the length of an encoded revision. A tombstone has one more byte.
 const revisionBytes = 17
 
-// readFile copies the keys and values from etcd's database file, and starts to decode them in the background. etcd must not have
-// the file open. readFile walks the whole database, so it reports corruption as ErrDamaged before etcd starts.
+// readFile copies the latest value of each key from etcd's database file, and starts to decode the values in the background. etcd
+// must not have the file open. readFile walks the whole database, so it reports corruption as ErrDamaged before etcd starts.
 func readFile(path string, codec Codec) (_ *preload, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt database can point outside the mapped file
 	defer func() {
@@ -79,8 +76,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		return nil, err
 	}
 	defer db.Close()
-	f := &preload{codec: codec, seed: maphash.MakeSeed()}
-	var all []rawEntry
+	f := &preload{codec: codec, seed: maphash.MakeSeed(), index: map[uint64]int32{}}
 	if err := db.View(func(tx *bolt.Tx) error {
 		keys, meta := tx.Bucket(schema.Key.Name()), tx.Bucket(schema.Meta.Name())
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
@@ -97,8 +93,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
 			f.applied = binary.BigEndian.Uint64(at)
 		}
-		var block []byte
-		return tx.ForEach(func(name []byte, b *bolt.Bucket) error {
+		err := tx.ForEach(func(name []byte, b *bolt.Bucket) error {
 			var last []byte
 			return b.ForEach(func(key, entry []byte) error {
 				if bytes.Compare(last, key) >= 0 || pageOf(last) != pageOf(key) && !(findable(b, last) && findable(b, key)) {
@@ -108,30 +103,24 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 				if !bytes.Equal(name, schema.Key.Name()) {
 					return nil
 				}
-				if len(entry) > cap(block)-len(block) {
-					block = make([]byte, 0, max(blockBytes, len(entry)))
-				}
-				block = append(block, entry...)
-				r, err := entryOf(key, block[len(block)-len(entry):])
+				r, err := entryOf(key, entry)
 				if err != nil {
 					return fmt.Errorf("%w: revision %x: %w", store.ErrDamaged, key, err)
 				}
-				all = append(all, r)
-				return nil
+				_, err = f.add(r)
+				return err
 			})
 		})
+		for i, r := range f.entries { // they still point into the mapped file
+			f.entries[i].key, f.entries[i].value = bytes.Clone(r.key), bytes.Clone(r.value)
+		}
+		return err
 	}); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	f.cancel = cancel
 	f.reading.Go(func() error {
-		f.index, f.entries = make(map[uint64]int32, len(all)), all[:0]
-		for _, r := range all {
-			if _, err := f.add(r); err != nil {
-				return err
-			}
-		}
 		f.records = make([]store.Record, len(f.entries))
 		return f.decodeAll(ctx)
 	})
@@ -219,6 +208,7 @@ func (f *preload) decodeOne(i int32) (err error) {
 	if k, ours := parse(string(r.key)); ours && !r.deleted {
 		f.records[i], err = decode(f.codec, k, r.value, r.revision, r.created)
 	}
+	r.value = nil // so that the store is never in memory twice
 	return err
 }
 

@@ -178,7 +178,7 @@ func (s *Store) Compact(revision int64) {
 
 func (s *Store) compactLocked(revision int64) {
 	for len(s.log) > 0 && s.log[0].Revision <= revision {
-		s.oldest = s.log[0].Revision
+		s.oldest, s.log[0] = s.log[0].Revision, store.Changes{}
 		s.log = s.log[1:]
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -367,10 +368,11 @@ func watch(t *testing.T, h Harness) {
 	change("a", "n2")
 	change("before", "")
 	change("b", "n3")
-	if diff := cmp.Diff(want, next(t, w, len(want))); diff != "" {
+	anySize := cmpopts.IgnoreFields(store.Change{}, "Size") // it depends on the encoding
+	if diff := cmp.Diff(want, next(t, w, len(want)), anySize); diff != "" {
 		t.Errorf("changes differ:\n%s", diff)
 	}
-	if diff := cmp.Diff(want[2:], next(t, h.Store.Watch(ctx, want[1].Revision), 2)); diff != "" {
+	if diff := cmp.Diff(want[2:], next(t, h.Store.Watch(ctx, want[1].Revision), 2), anySize); diff != "" {
 		t.Errorf("changes of a resumed watch differ:\n%s", diff)
 	}
 	cancel()
