@@ -14,6 +14,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"time"
+	"weak"
 
 	"google.golang.org/grpc"
 
@@ -132,11 +133,18 @@ type API struct {
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
+	// versions has the objects that the watches of each kind share.
+	versions map[*kind.Kind]*versions
 }
 
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
-	return &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
+	a := &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
+	a.versions = map[*kind.Kind]*versions{}
+	for _, k := range kind.All() {
+		a.versions[k] = &versions{latest: map[spec.ObjectName]weak.Pointer[version]{}}
+	}
+	return a
 }
 
 // Register adds all services of muster.v1 to a gRPC server.

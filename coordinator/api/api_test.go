@@ -44,6 +44,7 @@ import (
 // fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions and the tokens.
 type fixture struct {
 	t         *testing.T
+	api       *API
 	store     *memory.Store
 	faults    *storetest.Faults // injects faults into the API's calls to the store
 	cache     *store.Cache
@@ -184,13 +185,14 @@ func serve(t *testing.T) *fixture {
 	w.endpoints = endpoints.New(w.cache)
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
 	server := grpc.NewServer(grpc.UnaryInterceptor(UnaryErrors(w.log)), grpc.StreamInterceptor(StreamErrors(w.log)))
-	New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
+	w.api = New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
 		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
 		Log:         w.log, Now: time.Now,
-	}).Register(server)
+	})
+	w.api.Register(server)
 	l := bufconn.Listen(1 << 20)
 	wg.Go(func() { _ = server.Serve(l) })
 	conn, err := grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -840,8 +842,8 @@ func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 	go func() {
 		done <- watcher{
 			all: func(*store.View) []spec.ObjectName { return nil },
-			lookup: func(v *store.View, _ spec.ObjectName) kind.Message {
-				return &musterv1.Event{Count: int32(v.Revision())}
+			lookup: func(v *store.View, _ spec.ObjectName) *version {
+				return &version{object: &musterv1.Event{Count: int32(v.Revision())}}
 			},
 		}.run(t.Context(), w.cache, kind.Request{}, func(r kind.Response) error {
 			entered <- struct{}{}

@@ -61,15 +61,11 @@ func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kin
 		return resp, err
 	}
 	all, revision := s.deps.Endpoints.List(match)
-	all, next, err := page(all, func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }, req.PageSize, req.PageToken)
-	if err != nil {
-		return resp, err
-	}
-	resp = kind.Response{NextPageToken: next, Revision: revision}
-	for i := range all {
-		resp.Objects = append(resp.Objects, wire.EndpointsToProto(&all[i]))
-	}
-	return resp, nil
+	key := func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }
+	all, next, err := page(all, key, req.PageSize, req.PageToken)
+	resp.Revision = revision
+	resp.Objects, resp.NextPageToken = convertPage(all, key, next, func(i int) kind.Message { return wire.EndpointsToProto(&all[i]) })
+	return resp, err
 }
 
 // watch sends the existing endpoints and then their changes. A slow client is never disconnected, but it may miss intermediate states.
@@ -87,9 +83,9 @@ func (s *endpointsService) watch(ctx context.Context, req kind.Request, send fun
 	for first := true; ; first = false {
 		names, revision := w.Take()
 		for _, name := range names {
-			var current kind.Message
+			var current *version
 			if e, ok := s.deps.Endpoints.Get(name); ok && match(&e.Meta) {
-				current = wire.EndpointsToProto(&e)
+				current = s.versions[kind.Endpoints].get(name, noRevision, func() kind.Message { return wire.EndpointsToProto(&e) })
 			}
 			if change := sent.update(name, current); change.Object != nil {
 				change.Revision = revision

@@ -33,10 +33,10 @@ func (s *eventService) list(_ context.Context, req kind.Request) (kind.Response,
 	}
 	slices.SortFunc(records, func(a, b store.Record) int { return cmp.Compare(eventSortKey(&a), eventSortKey(&b)) })
 	records, next, err := page(records, eventSortKey, req.PageSize, req.PageToken)
-	resp := kind.Response{NextPageToken: next, Revision: v.Revision()}
-	for _, rec := range records {
-		resp.Objects = append(resp.Objects, s.toProto(v, rec.Value.(*spec.Event), rec.Revision))
-	}
+	resp := kind.Response{Revision: v.Revision()}
+	resp.Objects, resp.NextPageToken = convertPage(records, eventSortKey, next, func(i int) kind.Message {
+		return s.toProto(v, records[i].Value.(*spec.Event), records[i].Revision)
+	})
 	return resp, err
 }
 
@@ -44,9 +44,9 @@ func (s *eventService) watch(ctx context.Context, req kind.Request, send func(ki
 	return watcher{
 		kind: kind.Event, families: []store.Family{store.Events},
 		all: func(v *store.View) []spec.ObjectName { return s.names(v, func(*spec.Meta) bool { return true }) },
-		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) *version {
 			if e, revision, ok := store.Get[*spec.Event](v, s.key(name)); ok && eventMatches(req, e) {
-				return s.toProto(v, e, revision)
+				return s.versions[kind.Event].get(name, v.Revision(), func() kind.Message { return s.toProto(v, e, revision) })
 			}
 			return nil
 		},

@@ -91,10 +91,10 @@ func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Respo
 	if err != nil {
 		return resp, err
 	}
-	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
-	for i := range nodes {
-		resp.Objects = append(resp.Objects, s.toProto(&nodes[i], counts[i]))
-	}
+	resp.Revision = v.Revision()
+	resp.Objects, resp.NextPageToken = convertPage(nodes, nodeSortKey, next, func(i int) kind.Message {
+		return s.toProto(&nodes[i], counts[i])
+	})
 	return resp, nil
 }
 
@@ -114,12 +114,12 @@ func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kin
 			})
 			return names
 		},
-		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) *version {
 			n, ok := fleet.LookupNode(v, name.Name)
 			if !ok || !matchesName(req, name) || !sel.Matches(n.Meta().Labels) {
 				return nil
 			}
-			return s.toProto(&n, s.podsOn(n.Name))
+			return s.versions[kind.Node].get(name, noRevision, func() kind.Message { return s.toProto(&n, s.podsOn(n.Name)) })
 		},
 	}.run(ctx, s.deps.Cache, req, send)
 }

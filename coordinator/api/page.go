@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sort"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 )
 
 // page returns one page of items and the token of the next page. The items must be sorted by key.
@@ -58,6 +60,22 @@ func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next 
 		return items, ""
 	}
 	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
+}
+
+// convertPage converts a page of items to messages. If they exceed maxPageBytes, it ends the page early and replaces next, the token
+// of the next page. The first item is always included. Every paged list must use it.
+func convertPage[T any, M proto.Message](items []T, key func(*T) string, next string, convert func(i int) M) ([]M, string) {
+	var page []M
+	size := 0
+	for i := range items {
+		m := convert(i)
+		if size += proto.Size(m); size > maxPageBytes && i > 0 {
+			_, next = truncatePage(items, key, i)
+			break
+		}
+		page = append(page, m)
+	}
+	return page, next
 }
 
 // sortKey joins the parts into one key. Keys sort by their first part, then by their second part, and so on. This works because

@@ -88,10 +88,8 @@ func (s *podService) list(_ context.Context, req kind.Request) (resp kind.Respon
 	if err != nil {
 		return resp, err
 	}
-	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
-	for i := range pods {
-		resp.Objects = append(resp.Objects, podToProto(v, &pods[i]))
-	}
+	resp.Revision = v.Revision()
+	resp.Objects, resp.NextPageToken = convertPage(pods, podSortKey, next, func(i int) kind.Message { return podToProto(v, &pods[i]) })
 	return resp, nil
 }
 
@@ -123,18 +121,18 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			// client already has.
 			var names []spec.ObjectName
 			for name, p := range known {
-				if p.(*musterv1.Pod).GetNode() == c.Key.Name {
-					names = append(names, name)
+				if p.object.(*musterv1.Pod).GetNode() == c.Key.Name {
+					names = append(names, name.Value())
 				}
 			}
 			return names
 		},
-		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) *version {
 			p, ok := fleet.LookupPod(v, name)
 			if !ok || !match(&p) {
 				return nil
 			}
-			return podToProto(v, &p)
+			return s.versions[kind.Pod].get(name, v.Revision(), func() kind.Message { return podToProto(v, &p) })
 		},
 	}.run(ctx, s.deps.Cache, req, send)
 }

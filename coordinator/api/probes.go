@@ -92,17 +92,16 @@ func (s *probeService) ListProbes(_ context.Context, req *musterv1.ListProbesReq
 	if err != nil {
 		return nil, err
 	}
-	resp := &musterv1.ListProbesResponse{NextPageToken: next}
-	for i := range rows {
+	states, next := convertPage(rows, probeKey, next, func(i int) *musterv1.ProbeState {
 		pb := probeToProto(&rows[i])
 		if req.GetIncludeRecent() {
 			for _, a := range s.deps.Probes.Recent(rows[i].ID) {
 				pb.Recent = append(pb.Recent, wire.ProbeAttemptToProto(rows[i].ID, &a))
 			}
 		}
-		resp.Probes = append(resp.Probes, pb)
-	}
-	return resp, nil
+		return pb
+	})
+	return &musterv1.ListProbesResponse{Probes: states, NextPageToken: next}, nil
 }
 
 func (s *probeService) ListVerdictChanges(

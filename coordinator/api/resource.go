@@ -130,18 +130,11 @@ func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response
 	}
 	v, key := r.deps.Cache.View(), func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
 	names, next, err := page(r.names(v, match), key, req.PageSize, req.PageToken)
-	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
-	size := 0
-	for i, name := range names {
-		if size >= maxPageBytes {
-			_, resp.NextPageToken = truncatePage(names, key, i)
-			break
-		}
-		object, revision, _ := store.Get[spec.Object](v, r.key(name))
-		m := r.toProto(v, object, revision)
-		size += proto.Size(m)
-		resp.Objects = append(resp.Objects, m)
-	}
+	resp.Revision = v.Revision()
+	resp.Objects, resp.NextPageToken = convertPage(names, key, next, func(i int) kind.Message {
+		object, revision, _ := store.Get[spec.Object](v, r.key(names[i]))
+		return r.toProto(v, object, revision)
+	})
 	return resp, err
 }
 
@@ -154,9 +147,9 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	w := watcher{
 		kind: r.kind, families: append([]store.Family{r.family()}, r.statusFamilies...),
 		all: func(v *store.View) []spec.ObjectName { return r.names(v, match) },
-		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) *version {
 			if object, revision, ok := store.Get[spec.Object](v, r.key(name)); ok && match(object.ObjectMeta()) {
-				return r.toProto(v, object, revision)
+				return r.versions[r.kind].get(name, v.Revision(), func() kind.Message { return r.toProto(v, object, revision) })
 			}
 			return nil
 		},

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -165,35 +164,6 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 	if err != nil || replaced.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED ||
 		len(replaced.GetSecret().GetMeta().GetAnnotations()) != 0 {
 		t.Errorf("replaced: %v, %v", replaced, err)
-	}
-}
-
-func TestLargeObjectsAreListedInSeveralPages(t *testing.T) {
-	w := serve(t)
-	ctx, c := t.Context(), musterv1.NewConfigMapServiceClient(w.conn)
-	var want, got []string
-	for i := range 12 {
-		name := fmt.Sprintf("c%02d", i)
-		m := &musterv1.ConfigMap{
-			Meta: &musterv1.ObjectMeta{Namespace: "default", Name: name}, Data: map[string]string{"k": strings.Repeat("x", 500<<10)},
-		}
-		if _, err := c.UpdateConfigMap(ctx, &musterv1.UpdateConfigMapRequest{ConfigMap: m, AllowMissing: true}); err != nil {
-			t.Fatal(err)
-		}
-		want = append(want, name)
-	}
-	for token, more := "", true; more; more = token != "" {
-		page, err := c.ListConfigMaps(ctx, &musterv1.ListConfigMapsRequest{PageToken: token}, grpc.MaxCallRecvMsgSize(4<<20))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range page.GetConfigMaps() {
-			got = append(got, m.GetMeta().GetName())
-		}
-		token = page.GetNextPageToken()
-	}
-	if !slices.Equal(got, want) {
-		t.Errorf("listed %v, want %v", got, want)
 	}
 }
 

@@ -40,11 +40,8 @@ func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsa
 	if err != nil {
 		return nil, err
 	}
-	resp := &musterv1.ListPodUsagesResponse{NextPageToken: next}
-	for i := range pods {
-		resp.Pods = append(resp.Pods, s.podUsage(&pods[i]))
-	}
-	return resp, nil
+	usages, next := convertPage(pods, podSortKey, next, func(i int) *musterv1.PodUsage { return s.podUsage(&pods[i]) })
+	return &musterv1.ListPodUsagesResponse{Pods: usages, NextPageToken: next}, nil
 }
 
 // podUsage returns the resource usage of a pod's running containers.
@@ -94,8 +91,7 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 	if err != nil {
 		return nil, err
 	}
-	resp := &musterv1.ListNodeUsagesResponse{NextPageToken: next}
-	for i := range nodes {
+	usages, next := convertPage(nodes, nodeSortKey, next, func(i int) *musterv1.NodeUsage {
 		n := &nodes[i]
 		pb := &musterv1.NodeUsage{
 			Name: n.Name, Pods: counts[i], Machine: &musterv1.Usage{}, Agent: &musterv1.Usage{}, Supervisors: &musterv1.Usage{},
@@ -108,9 +104,9 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 			pb.Machine, pb.Agent, pb.Supervisors = wire.UsageToProto(r.Machine), wire.UsageToProto(r.Agent), wire.UsageToProto(r.Supervisors)
 			pb.Probes = wire.LatenessToProto(r.Probes)
 		}
-		resp.Nodes = append(resp.Nodes, pb)
-	}
-	return resp, nil
+		return pb
+	})
+	return &musterv1.ListNodeUsagesResponse{Nodes: usages, NextPageToken: next}, nil
 }
 
 func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProbeUsagesRequest) (*musterv1.ListProbeUsagesResponse, error) {
@@ -118,12 +114,9 @@ func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProb
 	if err != nil {
 		return nil, err
 	}
-	resp := &musterv1.ListProbeUsagesResponse{NextPageToken: next}
 	v := s.deps.Cache.View()
-	for i := range rows {
-		resp.Probes = append(resp.Probes, s.probeUsage(v, &rows[i]))
-	}
-	return resp, nil
+	usages, next := convertPage(rows, probeKey, next, func(i int) *musterv1.ProbeUsage { return s.probeUsage(v, &rows[i]) })
+	return &musterv1.ListProbeUsagesResponse{Probes: usages, NextPageToken: next}, nil
 }
 
 // probeUsage returns the CPU cost of a probe. It omits the measurements if the node is disconnected, because they may be out of date.

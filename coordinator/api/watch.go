@@ -1,9 +1,14 @@
 package api
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"unique"
+	"weak"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// watchBuffer is the number of batches of changes that are buffered for a client. If the client falls further behind, its watch
-// fails with ErrWatchTooSlow.
+// watchBuffer is the number of batches of changes that are buffered for a client. If the client falls further behind, or by more
+// than 64 MiB of writes, its watch fails with ErrWatchTooSlow.
 const watchBuffer = 1024
 
 // watcher turns changes in the store into watch responses for one kind.
@@ -26,7 +31,7 @@ type watcher struct {
 	// request's filter, because watcher.lookup checks them again.
 	all func(*store.View) []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the request's filter.
-	lookup func(*store.View, spec.ObjectName) kind.Message
+	lookup func(*store.View, spec.ObjectName) *version
 	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
 	// as the changed record.
 	//
@@ -35,33 +40,82 @@ type watcher struct {
 	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
-// sentObjects has the last version of each object that a client has received.
-type sentObjects map[spec.ObjectName]kind.Message
+// version is one state of an object, as clients see it. Watches share it, so its object must not be modified.
+type version struct {
+	object kind.Message
+	// checked is the last store revision at which the object was up to date. versions.mu guards it.
+	checked int64
+}
+
+// versions lets the watches of one kind share their objects. It keeps a version only as long as a watch does.
+type versions struct {
+	mu     sync.Mutex
+	latest map[spec.ObjectName]weak.Pointer[version]
+}
+
+// noRevision is passed to versions.get for objects that can change without a write to the store.
+const noRevision = -1
+
+// get returns the version of an object at a store revision. It calls convert, unless it has just done so for the same revision.
+func (s *versions) get(name spec.ObjectName, revision int64, convert func() kind.Message) *version {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := s.latest[name].Value()
+	if v != nil && v.checked == revision && revision != noRevision {
+		return v
+	}
+	if object := convert(); v == nil || !proto.Equal(v.object, object) {
+		v = &version{object: object}
+		s.latest[name] = weak.Make(v)
+		runtime.AddCleanup(v, s.forget, name)
+	}
+	v.checked = revision
+	return v
+}
+
+func (s *versions) forget(name spec.ObjectName) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.latest[name].Value() == nil {
+		delete(s.latest, name)
+	}
+}
+
+// sentObjects has the last version of each object that a client has received. The names are interned, so an entry has only two pointers.
+type sentObjects map[unique.Handle[spec.ObjectName]]*version
 
 // update records the current version of an object and returns the change to send. The caller passes nil if the object is gone. If
 // the client is already up to date, the Object field of the result is nil.
-func (s sentObjects) update(name spec.ObjectName, current kind.Message) kind.Response {
-	old := s[name]
-	switch {
-	case current == nil:
-		delete(s, name)
-		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_DELETED, Object: old}
-	case old == nil:
-		s[name] = current
-		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_ADDED, Object: current}
-	case proto.Equal(old, current):
-		return kind.Response{}
+func (s sentObjects) update(name spec.ObjectName, current *version) kind.Response {
+	key := unique.Make(name)
+	old := s[key]
+	if current == nil {
+		delete(s, key)
+	} else {
+		s[key] = current
 	}
-	s[name] = current
-	return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_MODIFIED, Object: current}
+	switch {
+	case old == current:
+	case current == nil:
+		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_DELETED, Object: old.object}
+	case old == nil:
+		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_ADDED, Object: current.object}
+	case !proto.Equal(old.object, current.object):
+		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_MODIFIED, Object: current.object}
+	}
+	return kind.Response{}
 }
 
 // run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request
 // resumes an earlier watch, only the changes are sent.
+//
+// A client that stops reading blocks send without a time limit. So run keeps no view of the store during a send, and frees the sent
+// objects as soon as the cache drops the subscription.
 func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
-	interest, sent := store.Interest{Families: w.families, Namespace: req.Namespace}, sentObjects{}
+	interest := store.Interest{Families: w.families, Namespace: req.Namespace}
 	last := req.Revision // the client has all changes up to this revision
 	var sub *store.Subscription
+	var existing []spec.ObjectName
 	if last > 0 {
 		if sub, err = cache.SubscribeAfter(interest, last, watchBuffer); err != nil {
 			return fmt.Errorf("watch after revision %d: %w", last, err)
@@ -69,14 +123,31 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	} else {
 		var v *store.View
 		v, sub = cache.SubscribeTo(interest, watchBuffer)
-		last, err = v.Revision(), w.sendExisting(v, sent, send)
+		last, existing = v.Revision(), w.all(v)
 	}
 	defer sub.Close()
-	if err != nil {
-		return err
+	var sent atomic.Pointer[sentObjects]
+	sent.Store(&sentObjects{})
+	sub.OnDrop(func() { sent.Store(nil) })
+	if req.Revision <= 0 {
+		for _, name := range existing { // complete the list even after a drop, so that the client can resume
+			resp := cmp.Or(sent.Load(), &sentObjects{}).update(name, w.lookup(cache.View(), name))
+			if resp.Object != nil {
+				if err := send(resp); err != nil {
+					return err
+				}
+			}
+		}
+		if err := send(kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED, Revision: last}); err != nil {
+			return err
+		}
 	}
 	for batch := range sub.C(ctx) {
-		responses := w.responses(cache.View(), req, batch.Changes, sent)
+		objects := sent.Load()
+		if objects == nil {
+			break
+		}
+		responses := w.responses(cache.View(), req, batch.Changes, *objects)
 		for i, resp := range responses {
 			// Only the last response of a batch carries the new revision. So if the watch breaks in the middle of a batch, the
 			// resumed watch repeats the whole batch.
@@ -89,23 +160,10 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		}
 		last = batch.Revision
 	}
-	if err := sub.Err(); errors.Is(err, store.ErrSlow) {
-		return fmt.Errorf("%w: resume after revision %d", ErrWatchTooSlow, max(last, sub.Revision()))
-	} else if err != nil {
-		return err
+	if sub.Err() != nil {
+		return fmt.Errorf("%w: resume after revision %d", ErrWatchTooSlow, last)
 	}
 	return ctx.Err()
-}
-
-func (w watcher) sendExisting(v *store.View, sent sentObjects, send func(kind.Response) error) error {
-	for _, name := range w.all(v) {
-		if object := w.lookup(v, name); object != nil {
-			if err := send(sent.update(name, object)); err != nil {
-				return err
-			}
-		}
-	}
-	return send(kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED, Revision: v.Revision()})
 }
 
 // responses converts a batch of changes to watch responses. It returns at most one response per modified object.
@@ -124,10 +182,10 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 				continue
 			}
 			seen[name] = true
-			if resumed && sent[name] == nil && matchesName(req, name) {
+			if resumed && sent[unique.Make(name)] == nil && matchesName(req, name) {
 				// The client may have received the object before it resumed the watch. Mark the object as already sent, so that
 				// the change is reported as MODIFIED or DELETED.
-				sent[name] = w.kind.NewMessage(name)
+				sent.update(name, &version{object: w.kind.NewMessage(name)})
 			}
 			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {
 				out = append(out, resp)
