@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"math"
 	"runtime"
 	"runtime/debug"
@@ -33,8 +32,7 @@ type preload struct {
 	revision int64
 	// applied is the index of the last Raft entry that was applied to the database file.
 	applied uint64
-	seed    maphash.Seed
-	index   map[uint64]int32 // position in entries, by hash of the key
+	index   map[string]int32 // position in entries, by key
 	entries []rawEntry
 	// records contains the decoded entries. Deleted and unrecognized keys have the zero Record.
 	records []store.Record
@@ -45,7 +43,8 @@ type preload struct {
 
 // rawEntry is one revision of a key in etcd's database.
 type rawEntry struct {
-	key, value        []byte
+	key               string
+	value             []byte
 	created, revision int64
 	deleted           bool
 }
@@ -76,7 +75,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		return nil, err
 	}
 	defer db.Close()
-	f := &preload{codec: codec, seed: maphash.MakeSeed(), index: map[uint64]int32{}}
+	f := &preload{codec: codec, index: map[string]int32{}}
 	if err := db.View(func(tx *bolt.Tx) error {
 		keys, meta := tx.Bucket(schema.Key.Name()), tx.Bucket(schema.Meta.Name())
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
@@ -107,12 +106,12 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 				if err != nil {
 					return fmt.Errorf("%w: revision %x: %w", store.ErrDamaged, key, err)
 				}
-				_, err = f.add(r)
-				return err
+				f.add(r)
+				return nil
 			})
 		})
-		for i, r := range f.entries { // they still point into the mapped file
-			f.entries[i].key, f.entries[i].value = bytes.Clone(r.key), bytes.Clone(r.value)
+		for i := range f.entries { // the values still point into the mapped file
+			f.entries[i].value = bytes.Clone(f.entries[i].value)
 		}
 		return err
 	}); err != nil {
@@ -133,7 +132,7 @@ func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData
 // findable reports whether b.Get finds the key. Get can miss an existing key if an inner page of the B+ tree is corrupt.
 func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
-// entryOf parses a database entry without copying it.
+// entryOf parses a database entry without copying its value.
 func entryOf(revision, entry []byte) (rawEntry, error) {
 	if len(revision) != revisionBytes && len(revision) != revisionBytes+1 {
 		return rawEntry{}, errBadEntry
@@ -143,20 +142,15 @@ func entryOf(revision, entry []byte) (rawEntry, error) {
 }
 
 // add records a newer revision of a key and returns its position in entries.
-func (f *preload) add(r rawEntry) (int32, error) {
+func (f *preload) add(r rawEntry) int32 {
 	f.revision = max(f.revision, r.revision)
-	h := maphash.Bytes(f.seed, r.key)
-	i, known := f.index[h]
+	i, known := f.index[r.key]
 	if !known {
 		i = int32(len(f.entries))
-		f.index[h], f.entries = i, append(f.entries, r)
-		return i, nil
-	}
-	if string(f.entries[i].key) != string(r.key) {
-		return 0, errPreloadUnusable // hash collision
+		f.index[r.key], f.entries = i, append(f.entries, r)
 	}
 	f.entries[i] = r
-	return i, nil
+	return i
 }
 
 // parse reads an mvccpb.KeyValue.
@@ -173,7 +167,7 @@ func (r *rawEntry) parse(b []byte) error {
 		field := b[n : n+size]
 		switch {
 		case number == 1 && kind == protowire.BytesType:
-			r.key, _ = protowire.ConsumeBytes(field)
+			r.key, _ = protowire.ConsumeString(field)
 		case number == 2 && kind == protowire.VarintType:
 			created, _ := protowire.ConsumeVarint(field)
 			r.created = int64(created)
@@ -205,7 +199,7 @@ func (f *preload) decodeAll(ctx context.Context) error {
 func (f *preload) decodeOne(i int32) (err error) {
 	r := &f.entries[i]
 	f.records[i] = store.Record{}
-	if k, ours := parse(string(r.key)); ours && !r.deleted {
+	if k, ours := parse(r.key); ours && !r.deleted {
 		f.records[i], err = decode(f.codec, k, r.value, r.revision, r.created)
 	}
 	r.value = nil // so that the store is never in memory twice
@@ -254,10 +248,7 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 		if err != nil {
 			return nil, 0, err
 		}
-		i, err := f.add(r)
-		if err != nil {
-			return nil, 0, err
-		}
+		i := f.add(r)
 		if int(i) == len(f.records) {
 			f.records = append(f.records, store.Record{})
 		}
