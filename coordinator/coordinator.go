@@ -148,6 +148,9 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	defer dir.Close()
 	for {
 		err := c.run(ctx, dir)
+		if errors.Is(err, store.ErrTooNew) {
+			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
+		}
 		if errors.Is(err, store.ErrDamaged) {
 			return withRestoreHint(err, c.cfg.Etcd != nil)
 		}

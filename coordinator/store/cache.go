@@ -337,7 +337,7 @@ func (c *Cache) View() *View { return c.view.Load() }
 
 // Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and reloads the whole store after a
 // compaction. Until the watch works again, readers see the last view. Run must be called only once. It fails if the store is
-// closed or damaged.
+// closed, damaged or too new.
 func (c *Cache) Run(ctx context.Context) error {
 	list, pause, broken := true, minBackoff, false
 	for {
@@ -356,7 +356,7 @@ func (c *Cache) Run(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, ErrClosed), errors.Is(err, ErrDamaged):
+		case errors.Is(err, ErrClosed), errors.Is(err, ErrDamaged), errors.Is(err, ErrTooNew):
 			return err
 		case errors.Is(err, ErrCompacted):
 			list = true

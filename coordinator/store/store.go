@@ -31,6 +31,8 @@ var (
 	ErrFull = errors.New("store is full")
 	// ErrDamaged means that stored data is corrupt. Retrying does not help.
 	ErrDamaged = errors.New("damaged")
+	// ErrTooNew means that a newer version of muster has written a record that this version can't read. Retrying does not help.
+	ErrTooNew = errors.New("written by a newer version of muster")
 	// ErrClosed means that the store was closed.
 	ErrClosed = errors.New("store closed")
 )

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
@@ -9,6 +10,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
+
+// ErrUnknownFamily means that a stored record has a type that this version of muster does not know.
+var ErrUnknownFamily = errors.New("a newer version of muster wrote it")
 
 // deterministic contains marshal options that always produce the same bytes for equal messages.
 var deterministic = proto.MarshalOptions{Deterministic: true}
@@ -114,7 +118,7 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 			}
 		}
 	}
-	return nil, fmt.Errorf("unknown family %q", family)
+	return nil, fmt.Errorf("unknown family %q: %w", family, ErrUnknownFamily)
 }
 
 // Equal reports whether a and b encode to the same bytes. It supports only the types that muster stores for itself, such as

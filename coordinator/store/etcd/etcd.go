@@ -28,6 +28,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -173,6 +174,9 @@ func ambiguous(err error) bool {
 
 func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Record, error) {
 	v, err := codec.Decode(string(k.Family), data)
+	if errors.Is(err, wire.ErrUnknownFamily) {
+		return store.Record{}, fmt.Errorf("the record %s was %w", path(k), store.ErrTooNew)
+	}
 	if err != nil {
 		if v = placeholder(k, err.Error()); v == nil {
 			return store.Record{}, fmt.Errorf("the record %s is %w: %w", path(k), store.ErrDamaged, err)
