@@ -57,6 +57,12 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Warnings = append(resp.Warnings, why)
 		}
 	}
+	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
+		if secret.Unreadable != "" {
+			resp.Warnings = append(resp.Warnings, `some Secrets can't be read: check secrets.key; "muster get secrets -A" names them`)
+			break
+		}
+	}
 	if err := s.deps.Store.Writable(ctx); err != nil {
 		resp.Writable = false
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))

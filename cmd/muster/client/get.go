@@ -215,6 +215,12 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	if err := flush(); err != nil {
 		return err
 	}
+	for _, i := range items {
+		if i.object != nil && i.object.GetMeta().GetAnnotations()[spec.AnnotationUnreadable] != "" {
+			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), oneLine(i.object.GetMeta().GetAnnotations()[spec.AnnotationUnreadable]))
+			missing = true
+		}
+	}
 	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.supports(kind.Get)
 	if missing && len(items) == 0 {
 		return cli.ErrReported
