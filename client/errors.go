@@ -35,6 +35,7 @@ const (
 	ErrImageNotFound      Reason = "IMAGE_NOT_FOUND"      // the image does not exist
 	ErrInternal           Reason = "INTERNAL"             // an unexpected error
 	ErrInvalid            Reason = "INVALID"              // the request is invalid
+	ErrLocalData          Reason = "LOCAL_DATA"           // the eviction would leave the pod's data on its node, and needs the field "force"
 	ErrNodeInUse          Reason = "NODE_IN_USE"          // the node is connected or has pods, so it can't be deleted
 	ErrNodeUnreachable    Reason = "NODE_UNREACHABLE"     // the call needs the node's agent, which is not connected
 	ErrNotBound           Reason = "NOT_BOUND"            // the pod has no node yet
