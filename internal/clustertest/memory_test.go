@@ -157,12 +157,12 @@ func BenchmarkMemoryOfWatches(b *testing.B) {
 		return c.peakDuring(func() {
 			var syncing sync.WaitGroup
 			for range watches {
-				next, err := kind.Pod.Watch(b.Context(), c.dialAPI(), kind.Request{})
+				watch, err := musterv1.NewPodServiceClient(c.dialAPI()).WatchPods(b.Context(), &musterv1.WatchPodsRequest{})
 				c.noError(err)
 				syncing.Go(func() {
 					for i := range pods + 1 {
-						if resp, err := next(); err != nil || (resp.Type == musterv1.ChangeType_CHANGE_TYPE_SYNCED) != (i == pods) {
-							b.Errorf("response %d: %v, %v", i, resp.Type, err)
+						if resp, err := watch.Recv(); err != nil || (resp.GetType() == musterv1.ChangeType_CHANGE_TYPE_SYNCED) != (i == pods) {
+							b.Errorf("response %d: %v, %v", i, resp.GetType(), err)
 							return
 						}
 					}
