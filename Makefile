@@ -127,8 +127,7 @@ fmt: ## format the code
 gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copies in internal/spec and the converters in internal/wire
 	go run ./internal/kind/protogen proto/muster/v1 internal/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
-	image=$$(mktemp) && trap 'rm -f "$$image"' EXIT && $(buf) build -o - >"$$image" && \
-		go run ./internal/tools/apidoc <"$$image" >docs/api-reference.md
+	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
 	$(goverter) gen ./internal/spec ./internal/wire
 
 .PHONY: gen-check

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
@@ -167,19 +168,13 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	for i := range f.job.Agents {
 		nodes[f.nodeName(i)] = true
 	}
-	for page := ""; ; {
-		r, err := f.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{PageSize: 5000, PageToken: page})
+	for n, err := range client.List[*musterv1.Node](ctx, f.conn, &musterv1.ListNodesRequest{}) {
 		if err != nil {
 			return fmt.Errorf("list nodes: %w", err)
 		}
-		for _, n := range r.GetNodes() {
-			if name := n.GetMeta().GetName(); nodes[name] {
-				return fmt.Errorf("node %s already exists: another load test is running or was killed; to clean up, run \"muster resume\", "+
-					"\"muster delete pods -n %s -l %s\" and \"muster delete nodes -l %s\"", name, testNamespace, simulatedLabel, simulatedLabel)
-			}
-		}
-		if page = r.GetNextPageToken(); page == "" {
-			break
+		if name := n.GetMeta().GetName(); nodes[name] {
+			return fmt.Errorf("node %s already exists: another load test is running or was killed; to clean up, run \"muster resume\", "+
+				"\"muster delete pods -n %s -l %s\" and \"muster delete nodes -l %s\"", name, testNamespace, simulatedLabel, simulatedLabel)
 		}
 	}
 	pods, err := f.pods.ListPods(ctx, &musterv1.ListPodsRequest{PageSize: 1, Filter: &musterv1.PodFilter{Namespace: testNamespace}})

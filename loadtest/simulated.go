@@ -103,11 +103,13 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 
 // passing returns the state of a probe that has passed since the given time. It has a cause, as the states of a real agent do.
 func passing(id spec.ProbeID, since time.Time) spec.ProbeState {
-	cause := &spec.Attempt{
-		Start: since, Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
-		Output: "ok",
-	}
-	return spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: since, RunLength: 1, Reason: spec.ReasonThreshold, Cause: cause}
+	cause := success(since)
+	return spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: since, RunLength: 1, Reason: spec.ReasonThreshold, Cause: &cause}
+}
+
+func success(at time.Time) spec.Attempt {
+	const took = time.Millisecond
+	return spec.Attempt{Start: at, Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: took, CPU: -1, Lag: took, Output: "ok"}
 }
 
 // setState changes a probe's state and reports it to the coordinator.
@@ -190,9 +192,7 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 		due := int(time.Since(start).Seconds() / period.Seconds() * float64(len(ids)))
 		count(due - done)
 		for ; done < due; done++ {
-			a.results.AddAttempt(ids[done%len(ids)], spec.Attempt{
-				Start: time.Now(), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
-			})
+			a.results.AddAttempt(ids[done%len(ids)], success(time.Now()))
 		}
 	}
 }

@@ -80,15 +80,11 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range all {
-		newer := r.verdicts[s.ID]
-		if len(newer) == 0 {
-			newer = []spec.ProbeState{s}
+		if newer := r.verdicts[s.ID]; len(newer) > 0 { // these states were queued concurrently
+			r.verdicts[s.ID] = append(unsent[s.ID], newer...)
+		} else {
+			r.verdicts[s.ID] = appendState(unsent[s.ID], s)
 		}
-		queue := unsent[s.ID]
-		for _, s := range newer {
-			queue = appendState(queue, s)
-		}
-		r.verdicts[s.ID] = queue
 	}
 }
 

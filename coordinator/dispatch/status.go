@@ -43,11 +43,10 @@ type statusQueue struct {
 	byPod map[spec.ObjectName]pendingStatus
 	order []spec.ObjectName
 	ready chan struct{}
-	// deferred has the statuses that wait for the write limit. A newer status of the pod replaces its entry.
-	deferred map[spec.ObjectName]pendingStatus
 
-	// limit is used only by the queue's writer.
-	limit writeLimit
+	// Only the queue's writer uses the write limit and the statuses that wait for it.
+	limit    writeLimit
+	deferred map[spec.ObjectName]pendingStatus
 }
 
 func newStatusQueue() *statusQueue {
@@ -63,40 +62,9 @@ func (q *statusQueue) put(p pendingStatus) { q.add(p, true) }
 // putBack requeues a status that could not be written, unless a newer one has arrived.
 func (q *statusQueue) putBack(p pendingStatus) { q.add(p, false) }
 
-// deferStatus keeps a status out of the queue until resumeDeferred is called. It drops the status if a newer one has arrived.
-func (q *statusQueue) deferStatus(p pendingStatus) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if _, newer := q.byPod[p.name]; !newer {
-		q.deferred[p.name] = p
-	}
-}
-
-// resumeDeferred queues all deferred statuses again.
-func (q *statusQueue) resumeDeferred() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for _, p := range q.deferred {
-		q.addLocked(p, false)
-	}
-}
-
-// has reports whether a status of the pod is queued.
-func (q *statusQueue) has(pod spec.ObjectName) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	_, ok := q.byPod[pod]
-	return ok
-}
-
 func (q *statusQueue) add(p pendingStatus, newer bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.addLocked(p, newer)
-}
-
-func (q *statusQueue) addLocked(p pendingStatus, newer bool) {
-	delete(q.deferred, p.name)
 	old, ok := q.byPod[p.name]
 	same := ok && old.report.Epoch == p.report.Epoch
 	switch {
@@ -205,7 +173,9 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 			return
 		case <-tick.C:
 			q.limit.expire()
-			q.resumeDeferred()
+			for _, p := range q.deferred {
+				q.putBack(p)
+			}
 			d.writeVerdicts(ctx, q)
 		case <-q.ready:
 			for batch := q.take(store.MaxOps); !d.writeBatch(ctx, batch); {
@@ -258,11 +228,12 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	var leases []int64              // for each write, the revision that the node's lease must still have
 	var verdicts []*probes.Unstored // for each write, the changes of verdicts that it includes, or nil
 	for _, p := range batch {
+		q := d.statuses.of(p.name)
+		delete(q.deferred, p.name) // p is that status or a newer one
 		if p.notYours(v) {
 			answer(p, false)
 			continue
 		}
-		q := d.statuses.of(p.name)
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
 			// A finished pod stays finished, even if the agent has lost its state.
@@ -274,7 +245,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 				continue
 			}
 			if !q.limit.allows(p.name) && mayDefer(old, p.report) {
-				q.deferStatus(p)
+				q.deferred[p.name] = p
 				continue
 			}
 		}

@@ -43,44 +43,34 @@ func (l writeLimit) expire() {
 	maps.DeleteFunc(l, func(_ spec.ObjectName, full time.Time) bool { return full.Before(now) })
 }
 
-// mayDefer reports whether the write limit may delay a pod's next status. That is safe if only the readiness differs from the stored
-// status, and no container loses it: the pod then only gets its traffic later.
+// mayDefer reports whether the write limit may delay a pod's next status. That is safe if the pod is not Ready, and only its readiness
+// changes: the pod then only gets its traffic later.
 func mayDefer(stored, next *spec.ReportedStatus) bool {
-	a, was := splitReadiness(*stored)
-	b, is := splitReadiness(*next)
-	return sameStatus(a, b) && !slices.ContainsFunc(was, func(name string) bool { return !slices.Contains(is, name) })
+	ready := stored.Status.Condition(spec.ConditionReady)
+	return ready != nil && ready.Status != spec.ConditionTrue && sameStatus(withoutReadiness(*stored), withoutReadiness(*next))
 }
 
-// splitReadiness returns the status without its readiness, and the names of the ready containers and true readiness conditions.
-func splitReadiness(r spec.ReportedStatus) (rest *spec.ReportedStatus, ready []string) {
-	s := &r.Status
-	s.Conditions = slices.DeleteFunc(slices.Clone(s.Conditions), func(c spec.Condition) bool {
-		readiness := c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady
-		if readiness && c.Status == spec.ConditionTrue {
-			ready = append(ready, c.Type)
-		}
-		return readiness
+// withoutReadiness returns a form of the status for comparisons that ignore the readiness of the pod and its containers.
+func withoutReadiness(r spec.ReportedStatus) *spec.ReportedStatus {
+	r.Status.Conditions = slices.DeleteFunc(slices.Clone(r.Status.Conditions), func(c spec.Condition) bool {
+		return c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady
 	})
-	s.InitContainers, s.Containers = nil, slices.Concat(s.InitContainers, s.Containers)
-	for i := range s.Containers {
-		if c := &s.Containers[i]; c.Ready {
-			c.Ready, ready = false, append(ready, c.Name)
-		}
+	r.Status.InitContainers, r.Status.Containers = nil, slices.Concat(r.Status.InitContainers, r.Status.Containers)
+	for i := range r.Status.Containers {
+		r.Status.Containers[i].Ready = false
 	}
-	return &r, ready
+	return &r
 }
 
-// writeVerdicts stores the changed verdicts of q's pods that no queued status will include. A change that is not written stays in
+// writeVerdicts stores the changed verdicts of q's pods that no deferred status will include. A change that is not written stays in
 // Deps.Probes until the next call.
 func (d *Dispatch) writeVerdicts(ctx context.Context, q *statusQueue) {
 	due := slices.DeleteFunc(d.deps.Probes.AllUnstored(), func(u *probes.Unstored) bool {
-		return d.statuses.of(u.Pod) != q || time.Since(u.Since) < statusWait || !q.limit.allows(u.Pod) || q.has(u.Pod)
+		return d.statuses.of(u.Pod) != q || time.Since(u.Since) < statusWait || !q.limit.allows(u.Pod) || q.deferred[u.Pod].report != nil
 	})
 	for batch := range slices.Chunk(due, store.MaxOps) {
 		if err := d.writeVerdictBatch(ctx, q, batch); err != nil {
-			if ctx.Err() == nil {
-				d.deps.Log.Warn("verdicts not written", "count", len(due), "err", err)
-			}
+			d.deps.Log.Warn("verdicts not written", "count", len(due), "err", err)
 			return
 		}
 	}
@@ -140,5 +130,9 @@ func (d *Dispatch) markReported(s *session) {
 func (d *Dispatch) updateStaleLocked(node string) {
 	s := d.sessions[node]
 	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})
-	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && status.Verdict != spec.VerdictReady)
+	var uids []string
+	for name := range d.byNode[node] {
+		uids = append(uids, d.uids[name])
+	}
+	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && status.Verdict != spec.VerdictReady, uids)
 }

@@ -38,7 +38,7 @@ func (t *Table) addUnstoredLocked(e *entry, s *spec.ProbeState) {
 	}
 	u.changes = merge(u.changes, spec.VerdictChange{
 		Time: s.Since, Container: e.container, Kind: e.kind, Verdict: s.Verdict, Reason: s.Reason, Cause: e.cause,
-		Node: e.pod.node.name, Epoch: e.epoch,
+		Node: e.pod.node, Epoch: e.epoch,
 	})
 	t.unstored[u.UID] = &u
 }

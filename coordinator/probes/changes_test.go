@@ -80,14 +80,12 @@ func TestChangesThatArriveDuringAWriteStayUnstored(t *testing.T) {
 	}
 }
 
-func TestNodesWithoutProbesOrSessionAreForgotten(t *testing.T) {
+func TestAPodThatSetStaleMissedIsCorrectedByItsNextDeclaration(t *testing.T) {
 	table := New()
-	table.SetStale("node-1", false)
 	table.Declare("u1", web, "node-1", 7, []spec.ProbeState{{ID: live}})
-	table.Declare("u1", web, "node-2", 8, []spec.ProbeState{{ID: live}})
-	table.SetStale("node-1", true)
-	table.Forget("u1", 8)
-	if len(table.nodes) != 0 {
-		t.Errorf("nodes %v are left", table.nodes)
+	table.SetStale("node-1", false, nil)
+	table.Declare("u1", web, "node-1", 7, []spec.ProbeState{{ID: live}})
+	if rows := table.List(Filter{}); rows[0].Stale {
+		t.Errorf("%+v, want a verdict that is not stale", rows)
 	}
 }

@@ -50,7 +50,7 @@ type Filter struct {
 
 func (f *Filter) matches(e *entry) bool {
 	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name ||
-		f.Node != "" && f.Node != e.pod.node.name {
+		f.Node != "" && f.Node != e.pod.node {
 		return false
 	}
 	if f.Match == nil {
@@ -82,19 +82,13 @@ type Change struct {
 type pod struct {
 	uid   string
 	name  spec.ObjectName
-	node  *node
+	node  string
 	epoch int64
+	stale bool
 	// gone is true once the pod was removed from the table.
 	gone bool
 	// probes is sorted by container and kind. The slice is never reallocated, because Handle values point to its elements.
 	probes []entry
-}
-
-// node is a node that has probes or reports their verdicts.
-type node struct {
-	name  string
-	stale bool
-	pods  map[*pod]struct{}
 }
 
 // entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
@@ -135,7 +129,7 @@ func (e *entry) row() Row {
 			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run,
 			ErroredReason: e.errored, Cause: e.cause,
 		},
-		Node: e.pod.node.name, Epoch: e.pod.epoch, Stale: e.pod.node.stale,
+		Node: e.pod.node, Epoch: e.pod.epoch, Stale: e.pod.stale,
 	}
 }
 
@@ -233,9 +227,10 @@ func (h Handle) live() *entry {
 type Table struct {
 	created time.Time
 
-	mu    sync.Mutex
-	pods  map[string]*pod // by uid
-	nodes map[string]*node
+	mu   sync.Mutex
+	pods map[string]*pod // by uid
+	// current has the nodes whose verdicts are not stale.
+	current map[string]bool
 	// unstored has the changes that the store may not have yet, by pod UID. An entry outlives the removal of its pod from the table.
 	unstored map[string]*Unstored
 	subs     map[*Subscription]struct{}
@@ -254,45 +249,28 @@ type Table struct {
 // New returns an empty table.
 func New() *Table {
 	return &Table{
-		created: time.Now(), pods: map[string]*pod{}, nodes: map[string]*node{}, unstored: map[string]*Unstored{},
+		created: time.Now(), pods: map[string]*pod{}, current: map[string]bool{}, unstored: map[string]*Unstored{},
 		subs: map[*Subscription]struct{}{},
 	}
 }
 
-// nodeLocked returns the named node, and adds it if necessary.
-func (t *Table) nodeLocked(name string) *node {
-	if t.nodes[name] == nil {
-		t.nodes[name] = &node{name: name, stale: true, pods: map[*pod]struct{}{}}
-	}
-	return t.nodes[name]
-}
-
-// leaveNodeLocked removes p from the pods of its node, if it has one.
-func (t *Table) leaveNodeLocked(p *pod) {
-	if p.node != nil {
-		delete(p.node.pods, p)
-		t.dropUnusedLocked(p.node)
-	}
-}
-
-func (t *Table) dropUnusedLocked(n *node) {
-	if n.stale && len(n.pods) == 0 {
-		delete(t.nodes, n.name)
-	}
-}
-
-// SetStale sets whether the verdicts from a node may be out of date, and notifies subscribers of a change. Every node is stale until
-// SetStale is called for it.
-func (t *Table) SetStale(name string, stale bool) {
+// SetStale sets whether the verdicts from a node may be out of date, and notifies subscribers of a change. uids lists the node's pods.
+// Every node is stale until SetStale is called for it.
+func (t *Table) SetStale(node string, stale bool, uids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := t.nodeLocked(name)
-	defer t.dropUnusedLocked(n)
-	if n.stale == stale {
-		return
+	if delete(t.current, node); !stale {
+		t.current[node] = true
 	}
-	n.stale = stale
-	for p := range n.pods {
+	for _, uid := range uids {
+		t.updateStaleLocked(t.pods[uid])
+	}
+}
+
+// updateStaleLocked gives a pod the staleness of its node. p may be nil.
+func (t *Table) updateStaleLocked(p *pod) {
+	if p != nil && p.stale == t.current[p.node] {
+		p.stale = !p.stale
 		for i := range p.probes {
 			t.notify(&p.probes[i])
 		}
@@ -333,12 +311,11 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		p = &pod{uid: uid, name: name, probes: make([]entry, len(probes))}
 		t.pods[uid], t.unsorted = p, append(t.unsorted, p)
 	}
-	if !fresh && p.epoch == epoch && p.node.name == node {
+	if !fresh && p.epoch == epoch && p.node == node {
+		t.updateStaleLocked(p) // a call of SetStale may not have listed this pod yet
 		return
 	}
-	t.leaveNodeLocked(p)
-	p.epoch, p.node = epoch, t.nodeLocked(node)
-	p.node.pods[p] = struct{}{}
+	p.epoch, p.node, p.stale = epoch, node, !t.current[node]
 	for i := range probes {
 		state, e := &probes[i], &p.probes[i]
 		if !fresh {
@@ -373,7 +350,6 @@ func (t *Table) forget(p *pod) {
 		return
 	}
 	delete(t.pods, p.uid)
-	t.leaveNodeLocked(p)
 	p.gone = true
 	for i := range p.probes {
 		e := &p.probes[i]

@@ -21,8 +21,6 @@ const (
 	NodeExists = "NODE_EXISTS"
 	// Revoked means that a certificate was rejected because its node was deleted.
 	Revoked = "CERTIFICATE_REVOKED"
-	// NodeUnreachable means that a call needs the agent of a node, and that agent is not connected or does not respond.
-	NodeUnreachable = "NODE_UNREACHABLE"
 	// NotRunning means that the requested pod or container is not running.
 	NotRunning = "NOT_RUNNING"
 	// CannotStart means that the command of an exec request could not be started.

@@ -8,6 +8,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/manifest"
 )
 
 // This file defines the JSON output for data that has no Kubernetes equivalent.
@@ -71,19 +72,19 @@ func podRefValue(r *musterv1.ObjectReference) podRefJSON {
 }
 
 type probeJSON struct {
-	Pod           podRefJSON   `json:"pod"`
-	Node          string       `json:"node"`
-	Container     string       `json:"container"`
-	Kind          string       `json:"kind"`
-	Handler       string       `json:"handler"`
-	Verdict       string       `json:"verdict"`
-	Since         *string      `json:"since"`
-	Stale         bool         `json:"stale"`
-	Cause         *causeJSON   `json:"cause"`
-	RunLength     int32        `json:"run_length"`
-	Last          *attemptJSON `json:"last"`
-	PeriodMS      *float64     `json:"period_ms"`
-	ErroredReason string       `json:"errored_reason"`
+	Pod           podRefJSON    `json:"pod"`
+	Node          string        `json:"node"`
+	Container     string        `json:"container"`
+	Kind          string        `json:"kind"`
+	Handler       string        `json:"handler"`
+	Verdict       string        `json:"verdict"`
+	Since         *string       `json:"since"`
+	Stale         bool          `json:"stale"`
+	Cause         manifest.JSON `json:"cause"`
+	RunLength     int32         `json:"run_length"`
+	Last          *attemptJSON  `json:"last"`
+	PeriodMS      *float64      `json:"period_ms"`
+	ErroredReason string        `json:"errored_reason"`
 }
 
 func probeValue(p *musterv1.ProbeState) probeJSON {
@@ -96,37 +97,26 @@ func probeValue(p *musterv1.ProbeState) probeJSON {
 	}
 }
 
-// causeJSON is the attempt that caused a verdict.
-type causeJSON struct {
-	Time       *string  `json:"time"`
-	Outcome    string   `json:"outcome"`
-	DurationUS *float64 `json:"duration_us"`
-	Output     string   `json:"output"`
-}
-
-func causeValue(a *musterv1.ProbeAttempt) *causeJSON {
+// causeValue returns the attempt that caused a verdict, or nil.
+func causeValue(a *musterv1.ProbeAttempt) manifest.JSON {
 	if a == nil {
 		return nil
 	}
-	return &causeJSON{timeText(a.GetTime()), probeOutcome(a.GetOutcome()), micros(a.GetDuration()), a.GetOutput()}
-}
-
-// changeJSON is a line of "probe history -o json" that describes a change of a verdict.
-type changeJSON struct {
-	Time      *string    `json:"time"`
-	Node      string     `json:"node"`
-	Container string     `json:"container"`
-	Kind      string     `json:"kind"`
-	Verdict   string     `json:"verdict"`
-	Reason    string     `json:"reason"`
-	Cause     *causeJSON `json:"cause"`
-}
-
-func changeValue(c *musterv1.VerdictChange) changeJSON {
-	return changeJSON{
-		timeText(c.GetTime()), c.GetNode(), c.GetContainer(), probeKindName(c.GetKind()), probeResult(c.GetVerdict()),
-		display.EnumWord(c.GetReason().String(), "REASON_"), causeValue(c.GetCause()),
+	return manifest.JSON{
+		"time": timeText(a.GetTime()), "outcome": probeOutcome(a.GetOutcome()), "duration_us": micros(a.GetDuration()), "output": a.GetOutput(),
 	}
+}
+
+// changeValue returns the line of "probe history -o json" for a change of a verdict.
+func changeValue(c *musterv1.VerdictChange) manifest.JSON {
+	return manifest.JSON{
+		"time": timeText(c.GetTime()), "node": c.GetNode(), "container": c.GetContainer(), "kind": probeKindName(c.GetKind()),
+		"verdict": probeResult(c.GetVerdict()), "reason": changeReason(c), "cause": causeValue(c.GetCause()),
+	}
+}
+
+func changeReason(c *musterv1.VerdictChange) string {
+	return display.EnumWord(c.GetReason().String(), "REASON_")
 }
 
 type phase struct {

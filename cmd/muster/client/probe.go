@@ -2,15 +2,16 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/reason"
 )
 
 func probeCommand(o *options) *cobra.Command {
@@ -56,7 +57,7 @@ func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.List
 		return printChanges(o, stored.GetChanges())
 	}
 	r, err := c.Probes.ListProbeResults(ctx, req)
-	if reason.Of(err) == reason.NodeUnreachable {
+	if errors.Is(err, api.ErrNodeUnreachable) {
 		fmt.Fprintf(o.env.Stderr, "note: single attempts are not available (%v); showing the stored changes\n", err)
 		return printChanges(o, stored.GetChanges())
 	}
@@ -70,7 +71,7 @@ func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.List
 		}
 	}
 	if o.output == "json" {
-		return attemptLines(o.env.Stdout, o.output)(r.GetResults())
+		return jsonLines(o.env.Stdout, each(r.GetResults(), attemptValue))
 	}
 	if len(earlier) > 0 {
 		fmt.Fprintln(o.env.Stdout)
@@ -85,9 +86,8 @@ func printChanges(o *options, changes []*musterv1.VerdictChange) error {
 	}
 	header := []string{"TIME", "NODE", "CONTAINER", "KIND", "VERDICT", "REASON", "CAUSE"}
 	return table(o.env.Stdout, header, each(changes, func(c *musterv1.VerdictChange) []string {
-		v := changeValue(c)
-		at := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000")
-		return []string{at, v.Node, v.Container, v.Kind, v.Verdict, v.Reason, attemptSummary(c.GetCause())}
+		at, kind := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000"), probeKindName(c.GetKind())
+		return []string{at, c.GetNode(), c.GetContainer(), kind, probeResult(c.GetVerdict()), changeReason(c), attemptSummary(c.GetCause())}
 	}))
 }
 

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/reason"
 )
 
 func TestProbeHistoryAddsTheChangesThatAttemptsCannotShow(t *testing.T) {
@@ -31,7 +30,7 @@ func TestProbeHistoryAddsTheChangesThatAttemptsCannotShow(t *testing.T) {
 				Cause: &musterv1.ProbeAttempt{Outcome: musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE, Duration: durationpb.New(0), Output: "no database"},
 			}, {Time: at, Node: "new-node", Epoch: 2}}
 			if c.away {
-				f.resultsErr = withReason(codes.Unavailable, "no session", reason.NodeUnreachable)
+				f.resultsErr = withReason(codes.Unavailable, "no session", "NODE_UNREACHABLE")
 			}
 			r := newShell(t, f).run(append([]string{"probe", "history", "web", "-o", format}, c.flags...)...)
 			stdout, stderr, code := r.stdout, r.stderr, r.status

@@ -1,20 +1,13 @@
-// Apidoc writes the Markdown reference of the package muster.v1. It reads a descriptor set with comments. "make gen" runs it as
-//
-//	buf build -o - | apidoc > docs/api-reference.md
+// Apidoc is a protoc plugin that writes api-reference.md, the Markdown reference of the package muster.v1. "make gen" runs it.
 package main
 
 import (
 	_ "embed"
-	"io"
-	"log"
-	"os"
 	"slices"
 	"strings"
 	"text/template"
 
 	"google.golang.org/protobuf/compiler/protogen"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/pluginpb"
 )
 
@@ -24,25 +17,16 @@ var reference string
 // cell escapes the characters that Markdown would interpret in a table.
 var cell = strings.NewReplacer("|", `\|`, "<", `\<`, "*", `\*`, "[", `\[`)
 
-func main() {
-	var set descriptorpb.FileDescriptorSet
-	in, err := io.ReadAll(os.Stdin)
-	check(err)
-	check(proto.Unmarshal(in, &set))
-	plugin, err := protogen.Options{}.New(&pluginpb.CodeGeneratorRequest{ProtoFile: set.File})
-	check(err)
-	files := slices.DeleteFunc(plugin.Files, func(f *protogen.File) bool { return f.Desc.Package() != "muster.v1" })
-	slices.SortFunc(files, func(a, b *protogen.File) int { return strings.Compare(a.Desc.Path(), b.Desc.Path()) })
-	check(template.Must(template.New("").Funcs(template.FuncMap{
-		"text": func(c protogen.CommentSet) string {
-			return cell.Replace(strings.Join(strings.Fields(string(c.Leading)), " "))
-		},
-		"lower": strings.ToLower,
-	}).Parse(reference)).Execute(os.Stdout, files))
+func text(c protogen.CommentSet) string {
+	return cell.Replace(strings.Join(strings.Fields(string(c.Leading)), " "))
 }
 
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
+func main() {
+	protogen.Options{}.Run(func(p *protogen.Plugin) error {
+		p.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)
+		files := slices.DeleteFunc(slices.Clone(p.Files), func(f *protogen.File) bool { return f.Desc.Package() != "muster.v1" })
+		slices.SortFunc(files, func(a, b *protogen.File) int { return strings.Compare(a.Desc.Path(), b.Desc.Path()) })
+		page := template.Must(template.New("").Funcs(template.FuncMap{"text": text, "lower": strings.ToLower}).Parse(reference))
+		return page.Execute(p.NewGeneratedFile("api-reference.md", ""), files)
+	})
 }
