@@ -139,7 +139,8 @@ func TestCodecRejectsUnknownTypesAndBadInput(t *testing.T) {
 	if _, err := (Codec{}).Encode(spec.Pod{}); err == nil {
 		t.Error("Encode accepted a pod that is not a pointer")
 	}
-	if _, err := (Codec{}).Decode("toasters", nil); err == nil || err.Error() != `unknown family "toasters": a newer version of muster wrote it` {
+	const want = `unknown family "toasters": a newer version of muster wrote it`
+	if _, err := (Codec{}).Decode("toasters", nil); err == nil || err.Error() != want {
 		t.Errorf("Decode toasters: %v", err)
 	}
 	for family := range records {
