@@ -60,6 +60,8 @@ func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 		t.verdict = spec.ResultUnknown
 		if c.Instance != "" && !c.Adopted {
 			t.verdict = initial(t.kind)
+		} else if c.Started && t.kind == spec.Startup {
+			t.verdict = spec.ResultSuccess // it passed before the agent restarted, and does not run again
 		}
 		t.since = now
 	}

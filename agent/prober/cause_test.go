@@ -79,3 +79,35 @@ func TestAContainersExitReplacesTheCause(t *testing.T) {
 		t.Errorf("state %+v, want a failure because the container exited, without a cause", s)
 	}
 }
+
+func TestOnlyReadinessFailsWhenAFinishedContainersProbesAreRemoved(t *testing.T) {
+	for kind, want := range map[spec.ProbeKind]spec.Result{spec.Readiness: spec.ResultFailure, spec.Liveness: spec.ResultSuccess} {
+		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
+			target := livenessRow("p", time.Second)
+			target.ID.Kind = kind
+			r.Set(target)
+			time.Sleep(5 * time.Second)
+			r.Remove(target.ID)
+		})
+		if s := r.states[len(r.states)-1]; s.Verdict != want || (s.Reason == spec.ReasonContainerExited) != (kind == spec.Readiness) {
+			t.Errorf("%s: last state %+v, want %s", kind, s, want)
+		}
+	}
+}
+
+func TestARestartedAgentKeepsAPassedStartupAndInventsNoExit(t *testing.T) {
+	for want, change := range map[spec.Result]func(*Target){
+		spec.ResultSuccess: func(r *Target) { r.ID.Kind = spec.Startup },
+		spec.ResultFailure: func(r *Target) { r.Running, r.Started = false, false },
+	} {
+		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
+			target := livenessRow("p", time.Second)
+			target.Adopted = true
+			change(&target)
+			r.Set(target)
+		})
+		if s := r.states; len(s) != 1 || s[0].Verdict != want || s[0].Reason != spec.ReasonAgentRestarted {
+			t.Errorf("states %+v, want only %s because the agent restarted", s, want)
+		}
+	}
+}

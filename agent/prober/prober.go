@@ -77,13 +77,14 @@ type Target struct {
 	Deferred bool
 }
 
-// verdictReason returns the event that explains a verdict that is set by the container's state instead of an attempt.
-func (r *Target) verdictReason() spec.VerdictReason {
+// verdictReason returns the event that explains a verdict that is set by the container's state instead of an attempt. fresh
+// means that the prober sees the instance for the first time.
+func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 	switch {
+	case fresh && r.Adopted:
+		return spec.ReasonAgentRestarted
 	case !r.Running:
 		return spec.ReasonContainerExited
-	case r.Adopted:
-		return spec.ReasonAgentRestarted
 	}
 	return spec.ReasonContainerStarted
 }
@@ -245,7 +246,7 @@ func (p *Prober) Set(r Target) {
 		w.thresholdMet, w.errored, w.inconclusiveSince, w.again = false, "", 0, w.running
 	}
 	if changed || fresh {
-		w.reason, w.cause, w.causeFinal = r.verdictReason(), nil, false
+		w.reason, w.cause, w.causeFinal = r.verdictReason(fresh), nil, false
 		p.cfg.StateChanged(w.state(p.last(w)))
 	}
 	// Run the first attempt as soon as the probe is enabled, instead of up to a period later.
@@ -264,11 +265,15 @@ func (p *Prober) Set(r Target) {
 	}
 }
 
-// Remove removes a probe. It ignores unknown IDs.
+// Remove removes a probe. It ignores unknown IDs. A readiness probe is removed only with its container, so its last verdict is failure.
 func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if w := p.entries[id]; w != nil {
+		if id.Kind == spec.Readiness && w.tracker.SetContainer(health.Container{Instance: w.tracker.Instance()}, time.Now()) {
+			w.reason, w.cause = spec.ReasonContainerExited, nil
+			p.cfg.StateChanged(w.state(nil))
+		}
 		w.removed = true
 		delete(p.entries, id)
 		p.cfg.Removed(w.pod, id)

@@ -70,7 +70,7 @@ func appendState(states []spec.ProbeState, s spec.ProbeState) []spec.ProbeState 
 	return append(states[max(0, len(states)+1-spec.MaxVerdictChanges):], s)
 }
 
-// resync queues the current state of every probe for a new session. It drops the unsent states of removed probes.
+// resync queues the current state of every probe for a new session. It keeps the unsent states, also those of finished containers.
 func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	unsent := r.verdicts
@@ -80,11 +80,12 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range all {
-		if newer := r.verdicts[s.ID]; len(newer) > 0 { // these states were queued concurrently
-			r.verdicts[s.ID] = append(unsent[s.ID], newer...)
-		} else {
-			r.verdicts[s.ID] = appendState(unsent[s.ID], s)
+		if len(r.verdicts[s.ID]) == 0 { // otherwise a newer state was queued concurrently
+			unsent[s.ID] = appendState(unsent[s.ID], s)
 		}
+	}
+	for id, older := range unsent {
+		r.verdicts[id] = append(older, r.verdicts[id]...)
 	}
 }
 

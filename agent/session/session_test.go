@@ -874,6 +874,16 @@ func TestTheLastTenChangesWithoutASessionAreSentInOrder(t *testing.T) {
 	}
 }
 
+func TestTheLastVerdictOfARemovedProbeIsSentInTheNextSession(t *testing.T) {
+	p := pod("a")
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
+	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure})
+	o.deps.Results.resync(func() []spec.ProbeState { return nil })
+	if c := o.batch(true).GetChanges(); len(c) != 1 || c[0].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+		t.Errorf("sent %v, want a failure", c)
+	}
+}
+
 func TestASessionSendsAllVerdictsBeforeItsFirstStatuses(t *testing.T) {
 	p := pod("a")
 	withSession(t, func(w *world) {

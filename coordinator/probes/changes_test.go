@@ -89,3 +89,13 @@ func TestAPodThatSetStaleMissedIsCorrectedByItsNextDeclaration(t *testing.T) {
 		t.Errorf("%+v, want a verdict that is not stale", rows)
 	}
 }
+
+func TestARestartedAgentDoesNotReplaceAnEqualVerdict(t *testing.T) {
+	table := New()
+	table.Declare("u1", web, "node-1", 7, []spec.ProbeState{{ID: live, Verdict: spec.ResultFailure, Since: t0}})
+	table.SetVerdict(table.Handle(Key{live, 7}),
+		&spec.ProbeState{Verdict: spec.ResultFailure, Since: t0.Add(time.Hour), Reason: spec.ReasonAgentRestarted})
+	if rows, u := table.List(Filter{}), table.Unstored("u1"); !rows[0].Since.Equal(t0) || u != nil {
+		t.Errorf("%+v and the change %+v, want the old time and no change", rows, u)
+	}
+}

@@ -424,7 +424,8 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := h.live()
-	if e == nil {
+	// A restarted agent does not know when or why a verdict was reached. If the verdict is the same, keep what is known.
+	if e == nil || s.Reason == spec.ReasonAgentRestarted && s.Cause == nil && s.Verdict == e.verdict && !e.since.IsZero() {
 		return
 	}
 	changed := e.verdict != s.Verdict || !e.since.Equal(s.Since) || !sameAttempt(e.cause, s.Cause)

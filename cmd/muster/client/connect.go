@@ -147,7 +147,4 @@ func (s *namedStream) RecvMsg(m any) error {
 }
 
 // isCode reports whether err is a gRPC error with the given code.
-func isCode(err error, code codes.Code) bool {
-	s, ok := status.FromError(err)
-	return ok && err != nil && s.Code() == code
-}
+func isCode(err error, code codes.Code) bool { return status.Code(err) == code }

@@ -215,7 +215,8 @@ const (
 	VerdictChange_REASON_CONTAINER_STARTED VerdictChange_Reason = 2
 	// The container exited, which counts as a failure.
 	VerdictChange_REASON_CONTAINER_EXITED VerdictChange_Reason = 3
-	// The agent restarted. The verdict is unknown until the attempts reach a threshold again.
+	// The agent restarted. The verdict is unknown until the attempts reach a threshold again, or failure if the
+	// container has exited.
 	VerdictChange_REASON_AGENT_RESTARTED VerdictChange_Reason = 4
 )
 
@@ -864,7 +865,7 @@ type ProbeState struct {
 	Last *ProbeAttempt `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// The probe's period.
 	Period *durationpb.Duration `protobuf:"bytes,10,opt,name=period,proto3" json:"period,omitempty"`
-	// Why the latest attempt could not be run. It is empty if the attempt ran.
+	// Why the latest attempt could not be run. It is empty if the attempt ran. Like run_length, it is not stored.
 	ErroredReason string `protobuf:"bytes,11,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
 	// True if the verdict may be out of date, because the node is not connected or not Ready. The other fields then
 	// contain the last known state.
