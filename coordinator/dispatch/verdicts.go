@@ -28,7 +28,9 @@ const (
 type writeLimit map[spec.ObjectName]time.Time
 
 // allows reports whether the pod has a token.
-func (l writeLimit) allows(pod spec.ObjectName) bool { return time.Until(l[pod]) <= (writeBurst-1)*writeInterval }
+func (l writeLimit) allows(pod spec.ObjectName) bool {
+	return time.Until(l[pod]) <= (writeBurst-1)*writeInterval
+}
 
 // count takes a token for a write. If the pod has none, the wait for the next token starts again.
 func (l writeLimit) count(pod spec.ObjectName) {

@@ -115,7 +115,9 @@ func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.Verdict
 }
 
 // sameAttempt reports whether a and b are the same attempt of a probe, or both nil.
-func sameAttempt(a, b *spec.Attempt) bool { return a == b || a != nil && b != nil && a.Start.Equal(b.Start) }
+func sameAttempt(a, b *spec.Attempt) bool {
+	return a == b || a != nil && b != nil && a.Start.Equal(b.Start)
+}
 
 // Declared returns the states of a pod's probes in the given epoch, as far as the changes show them. A probe without a change in
 // that epoch has the verdict unknown.
