@@ -314,3 +314,11 @@ func (a *Agent) watchGuard(ctx context.Context) error {
 		wake.Notify(a.infoChanged)
 	})
 }
+
+// UnmountVolumes unmounts the memory volumes that the pods of a stopped agent have left in its data directory. Their content is lost.
+func UnmountVolumes(dataDir string) {
+	pods, _ := os.ReadDir(filepath.Join(dataDir, "pods")) // the directory may not exist
+	for _, pod := range pods {
+		supervisor.UnmountVolumes(filepath.Join(dataDir, "pods", pod.Name()))
+	}
+}

@@ -437,7 +437,7 @@ func (c *conn) handOver(client *httpClient) Result {
 	defer cancel()
 	file := os.NewFile(uintptr(c.fd), "tcp")
 	defer file.Close()
-	defer client.sockets.putCopy(file, c.to.Addr().Is4())
+	defer client.sockets.putCopy(file, false) // not for reuse, because net/http may read from it until the file is closed
 	req, err := request(ctx, c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	if err != nil {
 		return errored(err)

@@ -30,7 +30,13 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 			all = append(all, container.PodVolume{Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.HasSecret(), GID: gid})
 			continue
 		}
-		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: v.EmptyDir.SizeLimit, GID: gid})
+		size := v.EmptyDir.SizeLimit
+		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
+		// the size at the pod's limit.
+		if limit := podLimits(&p.Spec, 0).MemoryBytes; v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
+			size = limit
+		}
+		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: size, GID: gid})
 	}
 	return all
 }

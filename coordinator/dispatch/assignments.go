@@ -33,6 +33,12 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 			return err
 		}
 	}
+	// Read these before the pods. A recovery that ends in between must not leave out a pod and also allow the deletion of its data.
+	var spare, retain bool
+	if d.deps.Restored != nil {
+		spare = d.deps.Restored.SpareOthers(v)
+		_, retain = d.deps.Restored.Pending(v)
+	}
 	pods := d.assigned(s, v)
 	// ConfigMaps and Secrets must arrive before the pods that use them.
 	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
@@ -80,11 +86,6 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 			s.mu.Unlock()
 			d.deps.Probes.Forget(uid, was.epoch)
 		}
-	}
-	var spare, retain bool
-	if d.deps.Restored != nil {
-		spare = d.deps.Restored.SpareOthers(v)
-		_, retain = d.deps.Restored.Pending(v)
 	}
 	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain {
 		return nil

@@ -39,3 +39,13 @@ func TestWritableHostPathMakesABarePodStay(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEmptyDirIsLocalDataOnlyOfAPodThatStays(t *testing.T) {
+	for class, want := range map[string][]string{"stay": {`the emptyDir "v"`}, "fenced": nil} {
+		p := &Pod{Spec: PodSpec{Volumes: []Volume{{Name: "v", EmptyDir: &EmptyDir{}}}}}
+		p.Annotations = map[string]string{AnnotationFailover: class}
+		if got := p.LocalData(); !slices.Equal(got, want) {
+			t.Errorf("%s: local data %q, want %q", class, got, want)
+		}
+	}
+}

@@ -266,13 +266,19 @@ func (p *Pod) FailoverClass() FailoverClass {
 	return Fenced
 }
 
-// LocalData returns the paths on the node that the pod may leave behind only if a user asks for it. These are the writable hostPath
-// volumes of a pod with the class Stay. A user who chooses another class declares that the paths are shared or unimportant.
+// LocalData describes the data that the pod may leave behind only if a user asks for it: the writable hostPath volumes and the emptyDir
+// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant.
 func (p *Pod) LocalData() []string {
 	if p.FailoverClass() != Stay {
 		return nil
 	}
-	return p.Spec.WritableHostPaths()
+	all := p.Spec.WritableHostPaths()
+	for _, v := range p.Spec.Volumes {
+		if v.EmptyDir != nil {
+			all = append(all, fmt.Sprintf("the emptyDir %q", v.Name))
+		}
+	}
+	return all
 }
 
 // Sidecar reports whether the init container c keeps running alongside the regular containers.

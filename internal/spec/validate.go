@@ -172,7 +172,7 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	if _, bad := SplitWarnings(c.errs); len(bad) > 0 {
 		return c.errs // the failover class depends on the volumes and mounts, which may be invalid or too many
 	}
-	if paths := p.LocalData(); len(paths) > 0 && p.Annotations[AnnotationFailover] == "" {
+	if paths := p.Spec.WritableHostPaths(); p.FailoverClass() == Stay && p.Annotations[AnnotationFailover] == "" {
 		c.warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
 			"if its node is lost. Confirm this with the annotation \""+AnnotationFailover+": stay\", or use \"fenced\" if all nodes share the data")
 	}

@@ -60,7 +60,7 @@ and exits with status 1.`,
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
 	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
-	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay and a writable hostPath, whose data stays behind")
+	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay whose hostPath or emptyDir data would stay behind")
 	fl.Bool("ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
 	o.connectFlags(cmd)
 	fl.Lookup("timeout").Usage = "maximum time to wait; 0 means no limit"
@@ -215,23 +215,23 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var emptyDirs, hostPaths, problems []string
+	var emptyDirs, localData, problems []string
 	for _, p := range pods {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
 			emptyDirs = append(emptyDirs, fullName(p))
 		}
 		// Skip a pod that this client cannot decode. The coordinator checks each eviction too.
 		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.LocalData()) > 0 {
-			hostPaths = append(hostPaths, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
+			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}
 	}
 	if len(emptyDirs) > 0 && !d.flags.emptyDir {
 		problems = append(problems,
 			"cannot evict pods with local storage (use --delete-emptydir-data to override): "+strings.Join(emptyDirs, ", "))
 	}
-	if len(hostPaths) > 0 && !d.flags.force {
+	if len(localData) > 0 && !d.flags.force {
 		problems = append(problems,
-			"cannot evict pods whose hostPath data would stay behind (use --force to override): "+strings.Join(hostPaths, ", "))
+			"cannot evict pods whose data would stay behind (use --force to override): "+strings.Join(localData, ", "))
 	}
 	if len(problems) == 0 {
 		return nil

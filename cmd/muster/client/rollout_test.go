@@ -312,7 +312,7 @@ func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
 	p.Spec.Containers[0].Mounts = []*musterv1.VolumeMount{{Volume: "data", Path: "/data"}}
 	f.setPod(p)
 	s := newShell(t, f)
-	const want = "(use --force to override): default/web (/srv/db)"
+	const want = "(use --force to override): default/web (/srv/db, the emptyDir \"tmp\")"
 	if a := s.run("drain", "n1"); !strings.Contains(a.stderr, want) || !strings.Contains(a.stderr, "--delete-emptydir-data") {
 		t.Errorf("without flags: %q, want both problems", a.stderr)
 	}

@@ -30,7 +30,6 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/cgroup"
-	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -593,10 +592,7 @@ func cleanKernel(dir string) error {
 		return err
 	}
 	for _, p := range servers {
-		pods, _ := os.ReadDir(filepath.Join(dir, p, "pods")) // a coordinator has none
-		for _, pod := range pods {
-			supervisor.UnmountVolumes(filepath.Join(dir, p, "pods", pod.Name()))
-		}
+		agent.UnmountVolumes(filepath.Join(dir, p))
 		groups, err := cgroup.New(cgroup.Config{DataDir: filepath.Join(dir, p)})
 		if err != nil {
 			return err

@@ -183,13 +183,17 @@ Pods keep running when the agent stops. The agent adopts them when it restarts w
 		return a.Run(ctx)
 	})
 	cleanup := &cobra.Command{
-		Use: "cleanup --data-dir DIR", Short: "Remove the links, routes and nftables rules of a stopped agent", Args: cobra.NoArgs,
+		Use: "cleanup --data-dir DIR", Short: "Remove the mounts, links, routes and rules of a stopped agent", Args: cobra.NoArgs,
 		Example: "  muster agent cleanup --data-dir /var/lib/muster/agent",
 		RunE: func(*cobra.Command, []string) error {
 			if s.dataDir == "" {
 				return cli.Usagef("--data-dir is required")
 			}
-			return agent.CleanNetwork(s.dataDir)
+			if err := agent.CleanNetwork(s.dataDir); err != nil {
+				return err
+			}
+			agent.UnmountVolumes(s.dataDir)
+			return nil
 		},
 	}
 	cleanup.Flags().StringVar(&s.dataDir, "data-dir", "", "data directory of the agent (required)")

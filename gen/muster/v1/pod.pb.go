@@ -4486,7 +4486,8 @@ type EvictPodRequest struct {
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
 	// If true, the call only reports the action that it would take.
 	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// If true, the call also evicts a pod that has the failover class "stay" and a writable hostPath. The data stays on the node.
+	// If true, the call also evicts a pod that has the failover class "stay" and a writable hostPath or an emptyDir.
+	// The data does not move.
 	Force         bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

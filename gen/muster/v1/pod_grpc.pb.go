@@ -71,7 +71,7 @@ type PodServiceClient interface {
 	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
 	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
 	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
-	//   - LOCAL_DATA: the pod would leave the data in its hostPath behind, and the field "force" is false.
+	//   - LOCAL_DATA: the pod would leave its data behind, and the field "force" is false.
 	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
 	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
 	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.
@@ -275,7 +275,7 @@ type PodServiceServer interface {
 	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
 	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
 	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
-	//   - LOCAL_DATA: the pod would leave the data in its hostPath behind, and the field "force" is false.
+	//   - LOCAL_DATA: the pod would leave its data behind, and the field "force" is false.
 	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
 	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
 	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.

@@ -1,0 +1,26 @@
+package runner
+
+import (
+	"testing"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
+	for _, c := range []struct {
+		dir         spec.EmptyDir
+		limit, want int64
+	}{
+		{spec.EmptyDir{Memory: true}, 100, 100},
+		{spec.EmptyDir{Memory: true, SizeLimit: 200}, 100, 100},
+		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 100, 50},
+		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 0, 50},
+		{spec.EmptyDir{}, 100, 0},
+	} {
+		p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "v", EmptyDir: &c.dir}}, Containers: []spec.Container{{Name: "c"}}}}
+		p.Spec.Containers[0].Resources.Limits.MemoryBytes = c.limit
+		if got := (&Runner{}).volumes(p)[0].SizeLimit; got != c.want {
+			t.Errorf("%+v with the memory limit %d: size %d, want %d", c.dir, c.limit, got, c.want)
+		}
+	}
+}
