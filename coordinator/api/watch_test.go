@@ -56,12 +56,16 @@ func (w *fixture) watchInProcess(k *kind.Kind) (responses <-chan kind.Response, 
 }
 
 func nextObject(responses <-chan kind.Response) kind.Message {
-	for r := range responses {
-		if r.Object != nil {
-			return r.Object
+	for timeout := time.After(time.Minute); ; {
+		select {
+		case r, ok := <-responses:
+			if !ok || r.Object != nil {
+				return r.Object
+			}
+		case <-timeout:
+			return nil
 		}
 	}
-	return nil
 }
 
 func eventuallyAfterGC(t *testing.T, what string, cond func() bool) {

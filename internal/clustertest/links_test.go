@@ -13,6 +13,7 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 		t.Skip("this copy of the project has no source files")
 	}
 	link := regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`)
+	code := regexp.MustCompile("(?ms)^```go$.*?^```$") // a call of a generic function looks like a link
 	punctuation := regexp.MustCompile(`[^\w\n #-]`)
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/decisions/*.md"} {
 		pages, _ := filepath.Glob(filepath.Join(root(), pattern))
@@ -24,7 +25,7 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, m := range link.FindAllStringSubmatch(string(text), -1) {
+			for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(string(text), ""), -1) {
 				target, anchor := page, m[2]
 				if m[1] != "" {
 					target = filepath.Join(filepath.Dir(page), m[1])

@@ -63,7 +63,8 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Apply(strings.ReplaceAll(sleepers("later", 1), "1000000", later))
 	c.Eventually(30*time.Second, "the later changes are there", func() bool {
 		now := c.sleeping(replaced)
-		return len(c.epochs(moved)) == 2 && c.running("app=later", 1) && len(now) == 2 && now[0] > snapped[1]
+		renewed := len(now) == 2 && !slices.Contains(snapped, now[0]) && !slices.Contains(snapped, now[1]) // PIDs wrap, so they have no order
+		return len(c.epochs(moved)) == 2 && c.running("app=later", 1) && renewed
 	})
 	between := c.sleeping(replaced)
 	c.Muster("delete", "secret", "s")
