@@ -55,14 +55,14 @@ var mutants = []mutant{
 	{"5.2.6", healthGo, `if c.Instance != "" && !c.Running && !t.paused {`, `if false {`},
 	{"5.2.8", healthGo, `now.Sub(t.container.StartedAt) >= t.delay`, `now.Sub(t.container.StartedAt) >= 0`},
 	{"5.2.9", healthGo, `return t.container.Started != (t.kind == spec.Startup)`, `return true`},
-	{"5.2.12", healthGo, `if t.consecutive < threshold {`, `if t.consecutive+1 < threshold {`},
+	{"5.2.12", healthGo, `t.consecutive >= t.failureThreshold`, `t.consecutive+1 >= t.failureThreshold`},
 	{"5.2.13", healthGo, `t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred {`, `false {`},
 	{"5.3", healthGo, "case spec.Readiness:\n\t\treturn spec.ResultFailure", "case spec.Readiness:\n\t\treturn spec.ResultSuccess"},
 	{"5.3.4", machineGo, `c.waitsForHook(sc) || (w.stopping()`, `(w.stopping()`},
 	{"5.4.1", healthGo, `t.last, t.consecutive = r, 0`, `t.last = r`},
 	{"5.4.2", healthGo, `t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false`, `t.paused = false`},
 	{"5.5.1", machineGo, `if kind != spec.Readiness || !row.Started || c.ready(sc) {`, `if kind != spec.Readiness || !row.Started {`},
-	{"5.6.1", proberGo, "if changed {\n\t\tlast := a", "if true {\n\t\tlast := a"},
+	{"5.6.1", proberGo, `if changed || newCause {`, `if true || newCause {`},
 	// Container and pod status.
 	{"7.1.1", machineGo, `case c.restored.ID == c.Instance.ID && c.restored.Started:`, `case c.restored.Started:`},
 	{

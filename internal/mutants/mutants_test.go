@@ -29,7 +29,7 @@ var suites = map[string]struct {
 	rapid bool
 }{
 	"agent/health": {rapid: true}, "agent/pod": {rapid: true}, "agent/prober": {}, "internal/spec": {rapid: true}, "internal/event": {},
-	"agent/probe": {run: "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod"},
+	"agent/probe": {run: "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting"},
 	"agent":       {run: "Counted"},
 	"coordinator": {run: "OnlyAnAnswer"}, "coordinator/dispatch": {run: "Renewal|OldBinding"}, "coordinator/leader": {run: "Fenced|View"},
 	"coordinator/lease": {run: "Deleted"},
