@@ -26,7 +26,7 @@ func (a *Agent) buildSession(context.Context) error {
 	cfg := session.Config{
 		Node: a.cfg.Node, Incarnation: a.lease.Incarnation(), Version: version.Version,
 		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
-		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
+		Coordinators: len(a.cfg.Join), AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
 	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork

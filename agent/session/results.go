@@ -64,7 +64,8 @@ func (r *Results) SetState(s spec.ProbeState) {
 	wake.Notify(r.changed)
 }
 
-// appendState adds s to the unsent states of its probe. It replaces a state of the same verdict, and drops the oldest if necessary.
+// appendState adds s to the unsent states of its probe. It replaces a state with the same verdict and time. If there are
+// too many, it drops the oldest.
 func appendState(states []spec.ProbeState, s spec.ProbeState) []spec.ProbeState {
 	states = slices.DeleteFunc(states, func(old spec.ProbeState) bool { return old.Verdict == s.Verdict && old.Since.Equal(s.Since) })
 	return append(states[max(0, len(states)+1-spec.MaxVerdictChanges):], s)

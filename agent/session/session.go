@@ -49,8 +49,9 @@ const (
 	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
 	// costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
-	// refusedRetry is the longest back-off after a coordinator has temporarily refused a session.
-	refusedRetry = 500 * time.Millisecond
+	// quickRetry is the longest back-off while no coordinator can be reached, or one has temporarily refused a session. It is short
+	// because the lease is running out. In a large cluster, Welcome raises it for unreachable coordinators.
+	quickRetry = 500 * time.Millisecond
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
@@ -121,6 +122,8 @@ type Config struct {
 	NodeInfoChanged <-chan struct{}
 	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
 	AddressLost <-chan struct{}
+	// Coordinators is the number of addresses that Dial tries in turn. The agent sleeps only after it has tried all. 0 means 1.
+	Coordinators int
 	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
 	// Welcomed is called at the start of each session. It must not block.
@@ -155,6 +158,8 @@ type Session struct {
 	// generation increases each time the cluster is restored from a snapshot. The value comes from the coordinator's last Welcome
 	// message. Only Run accesses this field.
 	generation int64
+	// maxReconnectDelay is the value from the last Welcome message. Only Run accesses this field.
+	maxReconnectDelay time.Duration
 
 	mu      sync.Mutex
 	up      bool
@@ -180,7 +185,7 @@ func (s *Session) setUp(up bool, err error) {
 // Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
 // coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
-	pause := time.Duration(0)
+	pause, tried := time.Duration(0), 0
 	var repeats telemetry.Repeats
 	for {
 		begun := time.Now()
@@ -197,27 +202,29 @@ func (s *Session) Run(ctx context.Context) error {
 				s.deps.Log.Warn("session ended", "err", text)
 			}
 		}
-		bound := maxRetry
-		if temporaryRefusal(err) {
-			bound = refusedRetry
+		if tried++; !opened && tried < s.cfg.Coordinators {
+			continue
 		}
-		pause = min(max(2*pause, minRetry), maxRetry)
+		tried = 0
+		pause = min(max(2*pause, minRetry), s.longestPause(opened, err))
 		if opened && time.Since(begun) >= stableAfter {
 			pause = 0
 		}
-		if !wake.Sleep(ctx, min(bound, time.Duration(rand.Int64N(int64(pause)+1)))) {
+		if !wake.Sleep(ctx, rand.N(pause+1)) {
 			return nil
 		}
 	}
 }
 
-// temporaryRefusal reports whether the coordinator is reachable and is likely to accept the agent soon.
-func temporaryRefusal(err error) bool {
-	switch reason.Of(err) {
-	case reason.LeaseSealed, reason.NodeQuarantined, reason.NotLeader:
-		return true
+// longestPause returns the limit of the back-off after an attempt that ended with err.
+func (s *Session) longestPause(opened bool, err error) time.Duration {
+	switch r := reason.Of(err); {
+	case r == reason.LeaseSealed, r == reason.NodeQuarantined, r == reason.NotLeader:
+		return quickRetry
+	case !opened && status.Code(err) == codes.Unavailable:
+		return min(max(s.maxReconnectDelay, quickRetry), maxRetry)
 	}
-	return false
+	return maxRetry
 }
 
 // Reasons for the agent to end a session.
@@ -236,18 +243,19 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	defer conn.Close()
 	client := agentv1.NewAgentServiceClient(conn)
 
-	number, err := s.deps.Lease.Hello()
-	if err != nil {
-		return false, fmt.Errorf("save the session number: %w", err)
-	}
 	// The streams outlive ctx briefly, so that the Bye message can still be sent.
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+	stopOpening := context.AfterFunc(ctx, cancel)
+	defer stopOpening()
 	stream, err := client.Connect(streamCtx)
 	if err != nil {
 		return false, err
 	}
-	stopOpening := context.AfterFunc(ctx, cancel)
+	number, err := s.deps.Lease.Hello() // only now, because it syncs the disk
+	if err != nil {
+		return false, fmt.Errorf("save the session number: %w", err)
+	}
 	info, self := s.cfg.NodeInfo(), s.cfg.Incarnation
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
@@ -271,7 +279,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		return false, errors.New("the coordinator's first message must be Welcome")
 	}
 	watchdog.Reset(fullSyncTimeout)
-	s.generation = welcome.GetGeneration()
+	s.generation, s.maxReconnectDelay = welcome.GetGeneration(), welcome.GetMaxReconnectDelay().AsDuration()
 	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
 	if s.deps.Images != nil && !welcome.GetSupportsImages() {
 		s.deps.Log.Warn("the coordinator is too old for images and places no pods with an image here: upgrade it")

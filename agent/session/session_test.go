@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,9 +53,14 @@ type world struct {
 
 	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
 	opening func(l *link) error
+	// coordinators is Config.Coordinators.
+	coordinators int
 
-	mu       sync.Mutex
-	links    []*link
+	mu    sync.Mutex
+	links []*link
+	// dials has the time of each attempt to connect. It fails while down is true.
+	dials    []time.Time
+	down     bool
 	renewals []*agentv1.RenewRequest
 	renewed  []time.Time
 	answers  map[uint64][]*agentv1.AnswerRequest
@@ -261,9 +267,19 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
 			Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
-					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
+					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+						w.mu.Lock()
+						w.dials = append(w.dials, time.Now())
+						down := w.down
+						w.mu.Unlock()
+						if down {
+							return nil, syscall.ECONNREFUSED
+						}
+						return l.DialContext(ctx)
+					}))
 			},
-			Network: w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
+			Coordinators: w.coordinators,
+			Network:      w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{
 			Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events),
@@ -647,6 +663,51 @@ func TestShortSessionsBackOff(t *testing.T) {
 			})
 		})
 	}
+}
+
+// outage ends the first session, and refuses all connections for a minute. It returns the pauses between the attempts to connect.
+func (w *world) outage() (pauses []time.Duration) {
+	l := w.link(1)
+	w.mu.Lock()
+	w.down, w.dials = true, nil
+	w.mu.Unlock()
+	l.ended <- status.Error(codes.Unavailable, "restart")
+	time.Sleep(time.Minute)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := 1; i < len(w.dials); i++ {
+		pauses = append(pauses, w.dials[i].Sub(w.dials[i-1]))
+	}
+	return pauses
+}
+
+func TestPauseDuringAnOutageFollowsTheSizeOfTheCluster(t *testing.T) {
+	for told, want := range map[time.Duration]time.Duration{0: quickRetry, 2 * time.Second: 2 * time.Second, time.Hour: maxRetry} {
+		withSession(t, func(w *world) {
+			w.opening = func(l *link) error {
+				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), MaxReconnectDelay: durationpb.New(told)}
+				l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}})
+				return nil
+			}
+		}, func(w *world) {
+			if longest := slices.Max(w.outage()); longest > want || longest < want/4 {
+				t.Errorf("told %v: the longest pause is %v, want up to %v", told, longest, want)
+			}
+			if w.numbers != 1 {
+				t.Errorf("%d session numbers were saved, want none during the outage", w.numbers)
+			}
+		})
+	}
+}
+
+func TestAgentTriesEveryCoordinatorBeforeItSleeps(t *testing.T) {
+	withSession(t, func(w *world) { w.coordinators = 3 }, func(w *world) {
+		for i, pause := range w.outage() {
+			if last := i%3 == 2; (pause > 0) != last {
+				t.Fatalf("the pause after attempt %d is %v", i+1, pause)
+			}
+		}
+	})
 }
 
 func TestStableSessionReconnectsImmediately(t *testing.T) {

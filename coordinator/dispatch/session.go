@@ -118,6 +118,10 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
+// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. All agents together then
+// make about 2,000 attempts per second.
+const reconnectDelayPerNode = time.Millisecond
+
 // Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
 // until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
@@ -178,6 +182,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		Owner: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, GossipSeeds: d.cfg.GossipSeeds(),
+		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeFacts)) * reconnectDelayPerNode),
 	}
 	if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err

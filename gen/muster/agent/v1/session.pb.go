@@ -1546,6 +1546,8 @@ type Welcome struct {
 	// If true, the agent must next send the list of its pods, in a Holdings message. The coordinator sends no assignments
 	// until then.
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
+	// The longest time that the agent sleeps while it cannot reach a coordinator. It grows with the number of nodes.
+	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
 	// If true, the agent may send NodeFacts again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
 	// Whether the coordinator supports container images. An older coordinator does not know the value "run" in
@@ -1646,6 +1648,13 @@ func (x *Welcome) GetAskHoldings() bool {
 		return x.AskHoldings
 	}
 	return false
+}
+
+func (x *Welcome) GetMaxReconnectDelay() *durationpb.Duration {
+	if x != nil {
+		return x.MaxReconnectDelay
+	}
+	return nil
 }
 
 func (x *Welcome) GetTakesFacts() bool {
@@ -4820,7 +4829,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fStandbyImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bimage_id\x18\x02 \x01(\tR\aimageId\x12%\n" +
-	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\x9b\x03\n" +
+	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xe6\x03\n" +
 	"\aWelcome\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x126\n" +
 	"\tlease_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bleaseTtl\x12:\n" +
@@ -4835,7 +4844,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"gossip_key\x18\x06 \x01(\fR\tgossipKey\x12!\n" +
 	"\fgossip_seeds\x18\a \x03(\tR\vgossipSeeds\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12!\n" +
-	"\fask_holdings\x18\t \x01(\bR\vaskHoldings\x12\x1f\n" +
+	"\fask_holdings\x18\t \x01(\bR\vaskHoldings\x12I\n" +
+	"\x13max_reconnect_delay\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12\x1f\n" +
 	"\vtakes_facts\x18) \x01(\bR\n" +
 	"takesFacts\x12'\n" +
 	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\x88\x02\n" +
@@ -5193,80 +5204,81 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	16,  // 36: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
 	64,  // 37: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
 	64,  // 38: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	19,  // 39: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	24,  // 40: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
-	67,  // 41: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	68,  // 42: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	55,  // 43: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	21,  // 44: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
-	64,  // 45: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
-	23,  // 46: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
-	64,  // 47: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
-	24,  // 48: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
-	24,  // 49: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
-	27,  // 50: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	29,  // 51: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	33,  // 52: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	33,  // 53: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	69,  // 54: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	70,  // 55: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	71,  // 56: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	31,  // 57: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32,  // 58: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32,  // 59: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56,  // 60: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	41,  // 61: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42,  // 62: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40,  // 63: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43,  // 64: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39,  // 65: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 66: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
-	35,  // 67: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 68: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	59,  // 69: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 70: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	61,  // 71: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	72,  // 72: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	73,  // 73: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	59,  // 74: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 75: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	61,  // 76: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	59,  // 77: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	74,  // 78: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	64,  // 79: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	73,  // 80: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	73,  // 81: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46,  // 82: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47,  // 83: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45,  // 84: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 85: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	61,  // 86: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61,  // 87: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47,  // 88: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	75,  // 89: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	74,  // 90: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	64,  // 91: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,   // 92: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	64,  // 93: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 94: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 95: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53,  // 96: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 97: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51,  // 98: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44,  // 99: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48,  // 100: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 101: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 102: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54,  // 103: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14,  // 104: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52,  // 105: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50,  // 106: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49,  // 107: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	101, // [101:108] is the sub-list for method output_type
-	94,  // [94:101] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	64,  // 39: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	19,  // 40: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	24,  // 41: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
+	67,  // 42: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	68,  // 43: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	55,  // 44: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	21,  // 45: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
+	64,  // 46: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
+	23,  // 47: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
+	64,  // 48: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
+	24,  // 49: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
+	24,  // 50: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
+	27,  // 51: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	29,  // 52: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	33,  // 53: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	33,  // 54: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	69,  // 55: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	70,  // 56: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	71,  // 57: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	31,  // 58: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32,  // 59: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32,  // 60: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	56,  // 61: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	41,  // 62: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42,  // 63: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40,  // 64: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43,  // 65: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39,  // 66: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36,  // 67: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	35,  // 68: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 69: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
+	59,  // 70: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 71: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	61,  // 72: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	72,  // 73: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	73,  // 74: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	59,  // 75: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 76: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	61,  // 77: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	59,  // 78: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	74,  // 79: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	64,  // 80: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	73,  // 81: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	73,  // 82: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46,  // 83: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47,  // 84: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45,  // 85: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37,  // 86: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	61,  // 87: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61,  // 88: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47,  // 89: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	75,  // 90: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	74,  // 91: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	64,  // 92: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,   // 93: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	64,  // 94: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 95: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 96: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	53,  // 97: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 98: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51,  // 99: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44,  // 100: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48,  // 101: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 102: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 103: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54,  // 104: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14,  // 105: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52,  // 106: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50,  // 107: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49,  // 108: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	102, // [102:109] is the sub-list for method output_type
+	95,  // [95:102] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
