@@ -139,13 +139,13 @@ type Tracker struct {
 }
 
 // Timing returns when the node was last seen, when it stopped being Ready, and when it got its current verdict. The times are on
-// the clock of Input.Now. ok is false if the node is Ready or unknown.
+// the clock of Input.Now. lastSeen is zero if this leader has never seen the node. ok is false if the node is Ready or unknown.
 func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration, ok bool) {
 	n := t.nodes[name]
 	if n == nil || n.verdict == spec.VerdictReady {
 		return 0, 0, 0, false
 	}
-	return n.lastSeen, n.unreachableSince, n.since, true
+	return n.renewed, n.unreachableSince, n.since, true
 }
 
 // Decide updates the verdict of each node, decides whether to freeze failover, and returns the resulting plan.

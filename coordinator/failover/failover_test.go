@@ -925,6 +925,19 @@ func TestTimingDescribesCurrentOutage(t *testing.T) {
 	}
 }
 
+func TestTimingDoesNotGuessWhenANodeWasLostBeforeTheLeaderStarted(t *testing.T) {
+	f := newFleet(3, 1)
+	f.restart()
+	f.tick(30 * sec)
+	f.reconnect("n2")
+	f.reconnect("n3")
+	f.cut("n1", GuardRefused)
+	f.runFor(MaxRenewalAge + sec)
+	if lastSeen, _, _, ok := f.Timing("n1"); !ok || lastSeen != 0 {
+		t.Errorf("last seen %v, %v; want unknown", lastSeen, ok)
+	}
+}
+
 // This test disconnects and reconnects nodes at random, with random answers from guards and witnesses. It checks that:
 //   - Pods stay on a node that renews its lease on time.
 //   - Pods stay on a node whose agent has been down for less than Input.AgentGrace.

@@ -390,3 +390,28 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 		}
 	}
 }
+
+// A node can look lost because of the outage itself, for example when it shares a machine with a coordinator whose address has changed.
+func TestANodeThatWasLostDuringAnOutageGetsTimeToReconnect(t *testing.T) {
+	for _, returns := range []bool{true, false} {
+		f := newFleet(3, 1)
+		agentCutOff(f, "n2")
+		agentCutOff(f, "n3")
+		f.runFor(NotReadyAfter + sec)
+		refused(f, "n1")
+		if p := f.runFor(30 * sec); p.Frozen == "" || f.node("n1").Stored != spec.VerdictLost {
+			t.Fatalf("frozen %q, n1 is %s", p.Frozen, f.node("n1").Stored)
+		}
+		f.reconnect("n2")
+		f.reconnect("n3")
+		if p := f.runFor(reconnectWait - sec); p.Frozen != "" || len(p.Evacuate) != 0 {
+			t.Fatalf("frozen %q, evacuate %v while n1 may still reconnect", p.Frozen, p.Evacuate)
+		}
+		if returns {
+			f.reconnect("n1")
+		}
+		if p := f.runFor(2 * sec); (p.Evacuate["n1"] == "") != returns {
+			t.Errorf("n1 returns: %v, evacuate %v", returns, p.Evacuate)
+		}
+	}
+}

@@ -69,7 +69,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	if s.LastSeen >= n.waitStart && !n.reconnected {
 		n.reconnected, t.lastReconnect = true, in.Now
 	}
-	n.lastSeen = max(n.lastSeen, s.LastSeen)
+	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
 	if in.LoopLag > MaxLoopLag {
 		n.lastSeen = min(in.Now, n.lastSeen+in.LoopLag)
 	}
@@ -81,9 +81,15 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 // as Ready during this time.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.staleVerdict = in.Now, in.Now, false, true
+	n.lostInOutage = n.verdict == spec.VerdictLost
 	if n.verdict == spec.VerdictUnreachable {
 		n.verdict, n.cause, n.notReady, n.since, n.wall = spec.VerdictReady, "", false, in.Now, in.Wall
 	}
+}
+
+// awaited reports whether the node has not reconnected yet, and still has time to do so.
+func (n *node) awaited(in *Input) bool {
+	return !n.reconnected && n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
 }
 
 // reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect. Reconnecting nodes keep

@@ -34,12 +34,17 @@ type node struct {
 	// lastSeen is the monotonic time of the last lease renewal. If the leader loop runs late, the delay is added to lastSeen,
 	// so that it does not count against the node.
 	lastSeen time.Duration
+	// renewed is like lastSeen, but is never adjusted. It is zero if this leader has seen no renewal.
+	renewed  time.Duration
 	cause    string
 	notReady bool
 	member   string
 	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
 	// never moved because of such a verdict.
 	staleVerdict bool
+	// lostInOutage is true if the node has been Lost since the coordinator's network was down. The verdict may be an effect of that
+	// outage, so the node gets as much time to reconnect as the others.
+	lostInOutage bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
 	// lastSeenRunning is the last monotonic time at which a check found the agent running but not renewing its lease.
@@ -64,10 +69,9 @@ func (n *node) wasReady() bool { return n.lastReady >= 0 }
 // other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	ago := in.Now - n.lastSeen
-	awaited := n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
 	grace := n.reconnectGrace(s, in)
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
-	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
+	expected := ago <= MaxRenewalAge || n.awaited(in) && mayRun
 	// A Lost or AgentDown node must renew its lease to become Ready again. An open session or a recent n.lastSeen is no proof of a
 	// renewal: the session may be stale, and awaitReconnect also sets n.lastSeen.
 	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
@@ -154,7 +158,9 @@ func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) b
 		}
 		n.counted = false
 	}
-	n.confirmed = n.confirmed && v == spec.VerdictLost
+	if v != spec.VerdictLost {
+		n.confirmed, n.lostInOutage = false, false
+	}
 	if v == n.verdict {
 		n.cause = cause
 		return false
@@ -193,7 +199,7 @@ func (n *node) status() spec.NodeStatus {
 // evacuationCause returns why pods may move off the node, or "" if they must stay.
 func (n *node) evacuationCause(s *Signals, in *Input) string {
 	switch {
-	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost:
+	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost || n.lostInOutage && n.awaited(in):
 		return ""
 	case n.graceExpired:
 		return string(spec.VerdictAgentDown)

@@ -203,7 +203,7 @@ func (t *termState) newMove(now time.Duration, c candidate, to string) *failover
 		From: c.from, To: to, Wall: time.Now(), Fenced: now,
 	}
 	if ok {
-		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
+		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(cmp.Or(heard, suspected)-now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
 		m.Fenced = m.Judged // pods of the class "fast" do not wait for the fence

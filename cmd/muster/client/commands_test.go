@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -134,6 +135,12 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	sameWords(t, "get failovers", s.ok("get", "failovers"),
 		"POD CLASS FROM TO CAUSE DETECT CONFIRM FENCE PLACE DELIVER START READY TOTAL AGE",
 		"web fenced n2 n1 Lost 1.5s 250ms 4s 1ms - - - 5.751s 12m")
+	unseen := newFake()
+	second := durationpb.New(time.Second)
+	unseen.failovers = []*musterv1.Failover{{Pod: "web", Phases: &musterv1.FailoverPhases{Confirm: second, Fence: second}}}
+	if got := newShell(t, unseen).ok("get", "failovers"); !strings.Contains(got, " >2s ") {
+		t.Errorf("a failover whose start is unknown: %s", got)
+	}
 	sameWords(t, "get pods,nodes", s.ok("get", "pod/web", "node/n1"),
 		"NAME READY STATUS RESTARTS AGE", "pod/web 1/1 Running 2 (12m ago) 15m", "",
 		"NAME STATUS LEASE PODS ISOLATION AGE", "node/n1 Ready open 2 full 60m")

@@ -120,6 +120,9 @@ func failoverItem(f *musterv1.Failover) item {
 	total := "-"
 	if t, ok := totalOf(f); ok {
 		total = t.Round(time.Millisecond).String()
+		if p := f.GetPhases(); p.GetDetect() == nil && p.GetConfirm() != nil { // the node was lost before the coordinator started
+			total = ">" + total
+		}
 	}
 	return item{
 		namespace: f.GetNamespace(), name: f.GetPod(), uid: f.GetUid(),
