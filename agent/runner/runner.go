@@ -42,6 +42,8 @@ type Runner struct {
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
 	listing uint64
+	// removed contains the pods that were removed since that call began. Its result may still list them.
+	removed []container.PodRef
 	// complete is true once a call of Runtime.List has returned all pods.
 	complete bool
 	// mayPrune is true if the pods that are not assigned have left this node. It is false until assignments arrive.
@@ -233,6 +235,7 @@ func (r *Runner) listLoop(ctx context.Context) {
 		r.mu.Lock()
 		r.listing++
 		n := r.listing
+		r.removed = nil
 		r.mu.Unlock()
 		lctx, cancel := context.WithTimeout(ctx, listTimeout)
 		l, err := r.deps.Runtime.List(lctx)
@@ -270,7 +273,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 	for i := range l.Pods {
 		p := &l.Pods[i]
 		listed[p.PodRef] = p
-		if r.pods[p.PodRef] == nil && len(r.pods) < maxEntries {
+		if r.pods[p.PodRef] == nil && len(r.pods) < maxEntries && !slices.Contains(r.removed, p.PodRef) {
 			r.deps.Log.Warn("found an unknown pod: leaving it running until assignments arrive",
 				"pod", p.Namespace+"/"+p.Name, "pod_uid", p.UID, "epoch", p.Epoch)
 			r.addEntry(p.PodRef, nil, "")
@@ -512,6 +515,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.deps.Prober.Remove(id)
 	}
 	delete(r.pods, pe.ref)
+	r.removed = append(r.removed, pe.ref)
 	if !pe.stopped {
 		r.releaseLocked(pe)
 	}

@@ -425,6 +425,24 @@ func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
 	})
 }
 
+func TestOutdatedListingDoesNotBringARemovedPodBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		b.listTakes = 700 * time.Millisecond
+		b.start()
+		for i := range int64(20) { // remove pods at many moments of a List call
+			b.fullSync(1, fast(pod("a"), i+1))
+			b.settle(5*time.Second + time.Duration(i)*70*time.Millisecond)
+			b.fullSync(1)
+			b.settle(5 * time.Second)
+		}
+		if log := b.log.String(); strings.Contains(log, "unknown pod") {
+			t.Error(log)
+		}
+		b.stop()
+	})
+}
+
 func TestOutdatedListingIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
