@@ -201,11 +201,34 @@ func (k *kernel) commit(d delta) (err error) {
 			err = errors.Join(err, k.tx.SetAddElements(set, part))
 		}
 	}
+	if len(deleted[timeoutsMap]) > 0 {
+		err = errors.Join(err, k.queueDeleteUnusedChains(d))
+	}
 	if err != nil || len(deleted)+len(added) == 0 {
 		return err
 	}
 	k.generation++
 	return k.tx.Flush()
+}
+
+// queueDeleteUnusedChains adds to the transaction the deletion of each chain to which timeoutsMap no longer jumps after the change d.
+func (k *kernel) queueDeleteUnusedChains(d delta) error {
+	present, jumps := delta{}, map[string]int{}
+	err := k.subtract(present, timeoutsMap)
+	for e := range present {
+		jumps[e.value]++
+	}
+	for e, n := range d {
+		if e.set == timeoutsMap {
+			jumps[e.value] += n
+		}
+	}
+	for name, n := range jumps {
+		if n == 0 {
+			k.tx.DelChain(&nftables.Chain{Table: k.table, Name: name})
+		}
+	}
+	return err
 }
 
 // claim checks that this cluster can use cidr. It fails if the machine or another running cluster uses addresses in that range.

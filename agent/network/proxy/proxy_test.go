@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -119,6 +120,29 @@ func TestAffinityLastsUntilTheEndpointLeaves(t *testing.T) {
 		c.set(service(clusterIP, c.a, c.n1.machine))
 		eventually(t, "affinity ends with the setting", func() bool { return len(c.a.servers("tcp", web)) == 2 })
 	})
+}
+
+func TestAffinityTimeoutsThatAreNoLongerUsedLeaveNoChain(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	other := service("10.96.0.99", c.a)
+	other.Affinity, other.Ports = time.Hour, other.Ports[:1]
+	other.Ports[0].NodePort = 0
+	c.n1.set(other)
+	for _, timeout := range []time.Duration{time.Hour, time.Minute, time.Second, 0} {
+		c.n1.set(sticky(timeout, c.a))
+	}
+	chains, err := c.n1.model.kernel.conn.ListChains()
+	check(t, err)
+	var left []string
+	for _, chain := range chains {
+		if strings.HasPrefix(chain.Name, "remember_") {
+			left = append(left, chain.Name)
+		}
+	}
+	if !slices.Equal(left, []string{"remember_3600"}) {
+		t.Errorf("the chains are %v, want only that of the other Service", left)
+	}
 }
 
 func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
