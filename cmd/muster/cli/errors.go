@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -97,6 +98,12 @@ var hints = map[string]string{
 	"TOO_LARGE":            "make the object smaller",
 }
 
+// aboutCertificate reports whether a connection failed because of either side's certificate. gRPC passes on the cause only as text.
+func aboutCertificate(msg string) bool {
+	return strings.Contains(msg, "certificate") || strings.Contains(msg, identity.ErrWrongCA.Error()) ||
+		strings.Contains(msg, identity.ErrNoIdentity.Error())
+}
+
 // fieldErrors returns the field violations of a rejected request, one line each.
 func fieldErrors(err error) []string {
 	s, ok := status.FromError(err)
@@ -146,8 +153,7 @@ func Explain(err error) string {
 	}
 	switch s.Code() {
 	case codes.Unavailable:
-		timedOut := strings.Contains(s.Message(), context.DeadlineExceeded.Error())
-		if !timedOut && (strings.Contains(s.Message(), "handshake failed") || strings.Contains(s.Message(), "tls:")) {
+		if aboutCertificate(s.Message()) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}

@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -284,6 +285,14 @@ func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 	}
 	if a := s.run("get", "event/x"); a.status != 1 || !strings.Contains(a.stderr, "does not support this call") {
 		t.Errorf("an unknown call: %d %q", a.status, a.stderr)
+	}
+}
+
+func TestAPodIsNotCalledMissingBecauseItsLookupFailed(t *testing.T) {
+	f := newFake()
+	f.unaryErr = errors.New("the store is busy")
+	if a := newShell(t, f).run("logs", "nope"); a.status != 1 || strings.Contains(a.stderr, "not found in namespace") {
+		t.Errorf("exit %d, %q", a.status, a.stderr)
 	}
 }
 

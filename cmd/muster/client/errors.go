@@ -43,10 +43,10 @@ func reportedIf(failed bool) error {
 }
 
 // wrapPodNotFound replaces a NotFound error with one that names the pod. NotFound can also mean that only a container is missing, so
-// wrapPodNotFound first looks up the pod. If the lookup succeeds, it returns err unchanged.
+// wrapPodNotFound first looks up the pod. Unless the pod is missing, it returns err unchanged.
 func wrapPodNotFound(ctx context.Context, c *client, namespace, name string, err error) error {
 	if reason.Of(err) == reason.NotFound {
-		if _, podErr := podKind.get(ctx, c, namespace, name); podErr != nil {
+		if _, podErr := podKind.get(ctx, c, namespace, name); reason.Of(podErr) == reason.NotFound {
 			return podKind.notFound(namespace, name)
 		}
 	}

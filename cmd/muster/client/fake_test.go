@@ -81,6 +81,8 @@ type fake struct {
 	changed chan struct{}
 	// calls records the requests of all unary calls and of WatchProbeResults.
 	calls []proto.Message
+	// unaryErr, if set, is the result of every unary call.
+	unaryErr error
 	// watchesToBreak is the number of watches to break, as if the coordinator had restarted.
 	watchesToBreak int
 	// conflicts is the number of UpdatePod calls that will still fail with a revision conflict.
@@ -171,6 +173,9 @@ func (f *fake) record(ctx context.Context, req any, _ *grpc.UnaryServerInfo, han
 	f.mu.Lock()
 	f.calls = append(f.calls, proto.Clone(req.(proto.Message)))
 	f.mu.Unlock()
+	if f.unaryErr != nil {
+		return nil, f.unaryErr
+	}
 	return handler(ctx, req)
 }
 
