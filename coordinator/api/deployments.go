@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -79,16 +80,20 @@ func (s *deploymentService) ListDeploymentRevisions(
 	if !ok {
 		return nil, notFound("deployment", name)
 	}
-	var all []*spec.DeploymentRevision
+	var all []spec.DeploymentRevision
 	for r := range store.AllOf[*spec.DeploymentRevision](v, store.DeployRevisions) {
 		if r.Deployment == d.UID {
-			all = append(all, r)
+			all = append(all, *r)
 		}
 	}
-	slices.SortFunc(all, func(a, b *spec.DeploymentRevision) int { return cmp.Compare(a.Revision, b.Revision) })
-	resp := &musterv1.ListDeploymentRevisionsResponse{}
-	for _, r := range all {
-		resp.Revisions = append(resp.Revisions, wire.DeploymentRevisionToProto(r))
+	slices.SortFunc(all, func(a, b spec.DeploymentRevision) int { return cmp.Compare(a.Revision, b.Revision) })
+	key := func(r *spec.DeploymentRevision) string { return fmt.Sprintf("%020d", r.Revision) }
+	items, next, err := page(all, key, req.GetPageSize(), req.GetPageToken())
+	if err != nil {
+		return nil, err
 	}
-	return resp, nil
+	revisions, next := convertPage(items, key, next, func(i int) *musterv1.DeploymentRevision {
+		return wire.DeploymentRevisionToProto(&items[i])
+	})
+	return &musterv1.ListDeploymentRevisionsResponse{Revisions: revisions, NextPageToken: next}, nil
 }

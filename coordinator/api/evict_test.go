@@ -366,15 +366,20 @@ func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T
 		s.GetRevisionHistoryLimit() != 10 || s.GetProgressDeadline().AsDuration() != 10*time.Minute {
 		t.Errorf("defaults are %v", s)
 	}
-	for _, n := range []int64{2, 1} {
+	for _, n := range []int64{10, 2, 1} {
 		w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: fmt.Sprint("web@", n)},
 			&spec.DeploymentRevision{Deployment: r.GetDeployment().GetMeta().GetUid(), Revision: n, Hash: fmt.Sprint(n)})
 	}
 	w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: "other@1"},
 		&spec.DeploymentRevision{Deployment: "other", Revision: 9})
-	list, err := w.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Name: "web"})
+	list, err := w.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Name: "web", PageSize: 2})
 	if got := list.GetRevisions(); err != nil || len(got) != 2 || got[0].GetRevision() != 1 || got[1].GetRevision() != 2 {
 		t.Errorf("revisions %v, %v", got, err)
+	}
+	list, err = w.deployments.ListDeploymentRevisions(ctx,
+		&musterv1.ListDeploymentRevisionsRequest{Name: "web", PageToken: list.GetNextPageToken()})
+	if got := list.GetRevisions(); err != nil || len(got) != 1 || got[0].GetRevision() != 10 || list.GetNextPageToken() != "" {
+		t.Errorf("the second page is %v, %v", list, err)
 	}
 	u, err := w.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{Deployment: sent(nil), AllowMissing: true})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {

@@ -99,3 +99,17 @@ func TestARestartedAgentDoesNotReplaceAnEqualVerdict(t *testing.T) {
 		t.Errorf("%+v and the change %+v, want the old time and no change", rows, u)
 	}
 }
+
+func TestLongTextsFromAnAgentAreCutOff(t *testing.T) {
+	table, id := New(), spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}
+	table.Declare("u", spec.ObjectName{Name: "p"}, "n", 1, []spec.ProbeState{{ID: id}})
+	long := strings.Repeat("x", 1<<20)
+	a := &spec.Attempt{Start: time.Now(), Instance: long, Output: long}
+	table.SetVerdict(table.Handle(Key{id, 1}), &spec.ProbeState{Since: a.Start, ErroredReason: long, Last: a, Cause: a})
+	r := table.List(Filter{})[0]
+	for _, text := range []string{r.ErroredReason, r.Last.Instance, r.Last.Output, r.Cause.Output} {
+		if text == "" || len(text) > maxText {
+			t.Errorf("a text has %d bytes, want 1 to %d", len(text), maxText)
+		}
+	}
+}

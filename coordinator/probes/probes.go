@@ -11,6 +11,7 @@ import (
 	"math"
 	"slices"
 	"sort"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,6 +22,8 @@ import (
 const (
 	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
+	// maxText limits each text that is kept from an agent, in bytes. The rest is cut off.
+	maxText = 2 << 10
 	// minGarbage is how many removed pods Table.order may contain before a cleanup is worthwhile.
 	minGarbage = 1000
 )
@@ -143,6 +146,14 @@ type sample struct {
 
 type text struct{ instance, output string }
 
+// clip limits s to maxText bytes.
+func clip(s string) string {
+	if len(s) <= maxText {
+		return s
+	}
+	return strings.Clone(strings.ToValidUTF8(s[:maxText], ""))
+}
+
 func micros(d time.Duration) uint32 { return uint32(min(max(d/time.Microsecond, 0), math.MaxUint32)) }
 
 func microsOrNone(d time.Duration) uint32 {
@@ -166,7 +177,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome),
 		result: uint8(a.Result),
 	}
-	t := text{a.Instance, a.Output}
+	t := text{clip(a.Instance), clip(a.Output)}
 	if e.texts == nil && t != (text{}) {
 		e.texts = &[RingSize]text{}
 	}
@@ -229,8 +240,8 @@ type Table struct {
 
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
-	// current has the nodes whose verdicts are not stale.
-	current map[string]bool
+	// reporting has the nodes whose verdicts are up to date. The verdicts of all other nodes are stale.
+	reporting map[string]bool
 	// unstored has the changes that the store may not have yet, by pod UID. An entry outlives the removal of its pod from the table.
 	unstored map[string]*Unstored
 	subs     map[*Subscription]struct{}
@@ -249,7 +260,7 @@ type Table struct {
 // New returns an empty table.
 func New() *Table {
 	return &Table{
-		created: time.Now(), pods: map[string]*pod{}, current: map[string]bool{}, unstored: map[string]*Unstored{},
+		created: time.Now(), pods: map[string]*pod{}, reporting: map[string]bool{}, unstored: map[string]*Unstored{},
 		subs: map[*Subscription]struct{}{},
 	}
 }
@@ -259,8 +270,8 @@ func New() *Table {
 func (t *Table) SetStale(node string, stale bool, uids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.current, node); !stale {
-		t.current[node] = true
+	if delete(t.reporting, node); !stale {
+		t.reporting[node] = true
 	}
 	for _, uid := range uids {
 		t.updateStaleLocked(t.pods[uid])
@@ -269,8 +280,11 @@ func (t *Table) SetStale(node string, stale bool, uids []string) {
 
 // updateStaleLocked gives a pod the staleness of its node. p may be nil.
 func (t *Table) updateStaleLocked(p *pod) {
-	if p != nil && p.stale == t.current[p.node] {
-		p.stale = !p.stale
+	if p == nil {
+		return
+	}
+	if stale := !t.reporting[p.node]; p.stale != stale {
+		p.stale = stale
 		for i := range p.probes {
 			t.notify(&p.probes[i])
 		}
@@ -315,7 +329,7 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		t.updateStaleLocked(p) // a call of SetStale may not have listed this pod yet
 		return
 	}
-	p.epoch, p.node, p.stale = epoch, node, !t.current[node]
+	p.epoch, p.node, p.stale = epoch, node, !t.reporting[node]
 	for i := range probes {
 		state, e := &probes[i], &p.probes[i]
 		if !fresh {
@@ -424,8 +438,11 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := h.live()
-	// A restarted agent does not know when or why a verdict was reached. If the verdict is the same, keep what is known.
-	if e == nil || s.Reason == spec.ReasonAgentRestarted && s.Cause == nil && s.Verdict == e.verdict && !e.since.IsZero() {
+	if e == nil {
+		return
+	}
+	agentForgot := s.Reason == spec.ReasonAgentRestarted && s.Cause == nil // it does not know when or why the verdict was reached
+	if agentForgot && s.Verdict == e.verdict && !e.since.IsZero() {
 		return
 	}
 	changed := e.verdict != s.Verdict || !e.since.Equal(s.Since) || !sameAttempt(e.cause, s.Cause)
@@ -433,10 +450,11 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 		e.cause = s.Cause.AsCause()
 		t.addUnstoredLocked(e, s)
 	}
-	changed = changed || e.errored != s.ErroredReason
+	errored := clip(s.ErroredReason)
+	changed = changed || e.errored != errored
 	t.verdicts[e.verdict]--
 	t.verdicts[s.Verdict]++
-	e.verdict, e.since, e.errored = s.Verdict, s.Since, s.ErroredReason
+	e.verdict, e.since, e.errored = s.Verdict, s.Since, errored
 	if last := e.newest(); s.Last != nil && (last == nil || last.start <= s.Last.Start.UnixNano()) {
 		if last == nil || last.start != s.Last.Start.UnixNano() {
 			e.n++

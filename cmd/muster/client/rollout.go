@@ -160,14 +160,18 @@ func rolloutStatus(ctx context.Context, o *options, c *client, name string, watc
 }
 
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
-	r, err := c.Deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name})
-	if err != nil {
-		return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
+	var all []*musterv1.DeploymentRevision
+	req := &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name}
+	for r, err := range api.List[*musterv1.DeploymentRevision](ctx, c, req) {
+		if err != nil {
+			return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
+		}
+		all = append(all, r)
 	}
-	if len(r.GetRevisions()) == 0 {
+	if len(all) == 0 {
 		return nil, fmt.Errorf("no rollout history found for deployment %q", name)
 	}
-	return r.GetRevisions(), nil
+	return all, nil
 }
 
 func findRevision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {

@@ -1436,7 +1436,11 @@ type ListDeploymentRevisionsRequest struct {
 	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page, or empty for the first page.
+	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1485,11 +1489,27 @@ func (x *ListDeploymentRevisionsRequest) GetName() string {
 	return ""
 }
 
+func (x *ListDeploymentRevisionsRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListDeploymentRevisionsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 // ListDeploymentRevisionsResponse is the response of ListDeploymentRevisions.
 type ListDeploymentRevisionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The retained revisions, oldest first. The last entry is the current revision.
-	Revisions     []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// The retained revisions, oldest first. The last entry of the last page is the current revision.
+	Revisions []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// The token with which to request the next page. It is empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1529,6 +1549,13 @@ func (x *ListDeploymentRevisionsResponse) GetRevisions() []*DeploymentRevision {
 		return x.Revisions
 	}
 	return nil
+}
+
+func (x *ListDeploymentRevisionsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 var File_muster_v1_deployment_proto protoreflect.FileDescriptor
@@ -1653,12 +1680,16 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"\x18DeleteDeploymentResponse\x125\n" +
 	"\n" +
 	"deployment\x18\x01 \x01(\v2\x15.muster.v1.DeploymentR\n" +
-	"deployment\"R\n" +
+	"deployment\"\x8e\x01\n" +
 	"\x1eListDeploymentRevisionsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"^\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x04 \x01(\tR\tpageToken\"\x86\x01\n" +
 	"\x1fListDeploymentRevisionsResponse\x12;\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.DeploymentRevisionR\trevisions2\xa9\x05\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.DeploymentRevisionR\trevisions\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken2\xa9\x05\n" +
 	"\x11DeploymentService\x12R\n" +
 	"\rGetDeployment\x12\x1f.muster.v1.GetDeploymentRequest\x1a .muster.v1.GetDeploymentResponse\x12X\n" +
 	"\x0fListDeployments\x12!.muster.v1.ListDeploymentsRequest\x1a\".muster.v1.ListDeploymentsResponse\x12]\n" +
