@@ -219,6 +219,11 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 	return l, err
 }
 
+func (s slowLister) StopPod(ctx context.Context, ref container.PodRef) error {
+	time.Sleep(s.b.listTakes / 2) // a List call can begin before the pod is gone, and end after it
+	return s.Fake.StopPod(ctx, ref)
+}
+
 func newFixture(t *testing.T) *fixture {
 	b := &fixture{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true,
 		rows: map[spec.ProbeID]prober.Target{}, slots: map[string]int{},

@@ -98,9 +98,13 @@ type Server struct {
 // Start starts a server and kills it when the test ends.
 func Start(t *testing.T, cfg Config) *Server {
 	t.Helper()
-	s := &Server{t: t, cfg: cfg, dir: t.TempDir(), addr: "127.0.0.1:0"}
+	// On 127.0.0.1, any outgoing connection could take the port while the server is down.
+	var random [2]byte
+	rand.Read(random[:])
+	ip := net.IPv4(127, 200, random[0], random[1])
+	s := &Server{t: t, cfg: cfg, dir: t.TempDir(), addr: ip.String() + ":0"}
 	if cfg.TLS {
-		s.certificates()
+		s.certificates(ip)
 	}
 	s.start()
 	t.Cleanup(s.Kill)
@@ -177,7 +181,7 @@ func (s *Server) Stop() {
 func (s *Server) Continue() { _ = s.cmd.Process.Signal(syscall.SIGCONT) }
 
 // certificates creates one self-signed certificate, which acts as the CA, the server certificate and the client certificate.
-func (s *Server) certificates() {
+func (s *Server) certificates(ip net.IP) {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -187,7 +191,7 @@ func (s *Server) certificates() {
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "muster"}, NotBefore: time.Now().Add(-time.Hour),
 		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
 		KeyUsage:    x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, IPAddresses: []net.IP{ip},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
