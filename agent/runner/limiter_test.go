@@ -33,7 +33,7 @@ func (b *fixture) fail(uid string, fails bool) {
 		rep.Outcome, rep.Verdict = spec.OutcomeFailure, spec.ResultFailure
 	}
 	b.reports.Add(rep)
-	b.settle(10 * time.Millisecond)
+	b.settle(50 * time.Millisecond) // a restart needs a listing, which may have to wait for the pause after the previous one
 }
 
 // restartReports returns either all restart reports or only the changed ones, sorted by pod.
