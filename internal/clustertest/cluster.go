@@ -124,6 +124,18 @@ func Binary(t testing.TB) string {
 // the test ends.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
+	c := create(t, "", opts...)
+	c.StartCoordinator()
+	for i := range n {
+		c.StartAgent(nodeName(i))
+	}
+	c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == n })
+	return c
+}
+
+// create returns a cluster without servers. Its directory is below parent, or below os.TempDir if parent is empty.
+func create(t testing.TB, parent string, opts ...Option) *Cluster {
+	t.Helper()
 	c := &Cluster{
 		t: t, bin: Binary(t),
 		LeaseTTL: 5 * time.Second, AgentGrace: 5 * time.Second,
@@ -133,7 +145,7 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 		o(c)
 	}
 	// Avoid t.TempDir. Its path includes the test's name, so Unix socket paths in it could be too long.
-	dir, err := os.MkdirTemp("", "muster-")
+	dir, err := os.MkdirTemp(parent, "muster-")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,11 +159,6 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.stop)
-	c.StartCoordinator()
-	for i := range n {
-		c.StartAgent(nodeName(i))
-	}
-	c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == n })
 	return c
 }
 

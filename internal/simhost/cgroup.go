@@ -80,6 +80,17 @@ type hostCgroup struct {
 	dir string
 }
 
+// Cgroups returns the directories of a running host's cgroups, one per hierarchy. The host sees them as its root cgroups. The result
+// is empty if this process is not allowed to create cgroups.
+func (n *Net) Cgroups(name string) (dirs []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, g := range n.host(name).groups {
+		dirs = append(dirs, g.dir)
+	}
+	return dirs
+}
+
 // createCgroups creates a host's cgroups as children of this process's cgroups.
 func createCgroups(name string) (all cgroups, err error) {
 	found, err := hierarchies()

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, redis for the shop example, Node as a server for probes, Prometheus for the alert rules,
+# mkfs.ext4 for a small disk, nft to list rules, redis for the shop example, Node as a server for probes, Prometheus for the alert rules,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
@@ -9,6 +9,7 @@ need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
 need gcc "gcc libc6-dev"
 need git git
 need nft nftables
+need mkfs.ext4 e2fsprogs
 need setpriv util-linux
 need systemd-analyze systemd
 need busybox busybox-static
