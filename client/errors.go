@@ -52,7 +52,7 @@ const (
 	ErrRunsOnce           Reason = "RUNS_ONCE"            // the pod has started and never restarts, so it can't be moved
 	ErrSecondInstanceRisk Reason = "SECOND_INSTANCE_RISK" // the move could leave two instances of the pod running
 	ErrStopping           Reason = "STOPPING"             // the coordinator is stopping
-	ErrStoreFull          Reason = "STORE_FULL"           // etcd has reached its quota
+	ErrStoreFull          Reason = "STORE_FULL"           // etcd has reached its quota, or its disk is full
 	ErrTokenExpired       Reason = "TOKEN_EXPIRED"        // the token has expired
 	ErrTokenRevoked       Reason = "TOKEN_REVOKED"        // the token was revoked
 	ErrTokenRole          Reason = "TOKEN_ROLE"           // the token is for another role

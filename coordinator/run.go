@@ -229,6 +229,7 @@ func (r *run) announce() error {
 	if err := r.writeClientFiles(); err != nil {
 		return errors.Join(err, r.stopAndWait())
 	}
+	r.spawn(r.dir.KeepReserve)
 	r.spawn(func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
 	if r.cfg.Heap != nil {
 		delay := reconnectTime

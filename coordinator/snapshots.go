@@ -44,7 +44,7 @@ func (r *run) startSnapshots() error {
 }
 
 // checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than minFreeBytes on the store's disk. The
-// coordinator would stop if that disk filled up. If dir is on another disk, its free space is not checked.
+// store would refuse writes if that disk filled up. If dir is on another disk, its free space is not checked.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

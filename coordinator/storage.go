@@ -33,8 +33,7 @@ import (
 )
 
 const (
-	// minFreeBytes is the disk space that the embedded etcd needs to start. It covers one 64 MB WAL segment and some data. With
-	// less space, etcd may wrongly report its WAL as corrupt.
+	// minFreeBytes is the disk space that a new embedded etcd needs, with its reserve. An existing one starts from that reserve.
 	minFreeBytes = 80 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
@@ -54,10 +53,12 @@ func (r *run) prepareStore() (err error) {
 		return err
 	}
 	r.codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
-	if r.cfg.Etcd == nil {
+	switch exists := etcd.Size(r.etcdDir()) > 0; {
+	case r.cfg.Etcd == nil && exists:
+		return nil
+	case r.cfg.Etcd == nil:
 		return r.dir.CheckSpace(minFreeBytes)
-	}
-	if etcd.Size(r.etcdDir()) > 0 {
+	case exists:
 		r.log.Warn("--etcd-endpoints is set, so the existing embedded store is neither used nor migrated", "dir", r.etcdDir())
 	}
 	telemetry.NotifySystemdWaiting("until the external etcd responds and has no other active coordinator", r.log)
@@ -203,7 +204,7 @@ func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger
 			limit = warnFreeBytes
 		case left < limit:
 			limit = left / 2
-			log.Warn("the disk of the data directory is almost full: the coordinator exits when no space is left", "free_mib", left>>20)
+			log.Warn("the disk of the data directory is almost full: the store refuses writes soon after no space is left", "free_mib", left>>20)
 		}
 		if !wake.Sleep(ctx, 10*time.Second) {
 			return nil

@@ -27,7 +27,7 @@ var (
 	ErrCompacted = errors.New("revision compacted")
 	// ErrTooLarge means that a record or a transaction is over the limit.
 	ErrTooLarge = errors.New("too large")
-	// ErrFull means that the storage quota is exhausted. Reads and deletes still work.
+	// ErrFull means that the storage quota or the disk space is exhausted. Reads and deletes still work.
 	ErrFull = errors.New("store is full")
 	// ErrDamaged means that stored data is corrupt. Retrying does not help.
 	ErrDamaged = errors.New("damaged")

@@ -7,10 +7,12 @@
 //	DIR/pid             the server's process ID
 //	DIR/addresses.json  the server's listen addresses
 //	DIR/muster.json     the kind of server, the node name and the format version
+//	DIR/reserve/        disk space for the next start
 package datadir
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -115,8 +117,8 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	if err := d.checkMarker(kind, name); err != nil {
 		return err
 	}
-	// Remove stale addresses from a previous process.
-	if err := atomicfile.Remove(filepath.Join(d.path, "addresses.json")); err != nil {
+	// Release the reserve, and remove stale addresses from a previous process.
+	if err := cmp.Or(os.RemoveAll(filepath.Join(d.path, reserveDir)), atomicfile.Remove(filepath.Join(d.path, "addresses.json"))); err != nil {
 		return explain(d.path, err)
 	}
 	if err := d.testWrite(); err != nil {

@@ -25,6 +25,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -94,12 +95,13 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
 	ec.QuotaBackendBytes = cfg.QuotaBytes
-	ec.MaxWalFiles = 1                 // no other member needs old WAL files, and etcd reads all of them at start-up
+	ec.MaxWalFiles = 0                 // reserve.renewWAL deletes old WAL files
 	ec.TickMs, ec.ElectionMs = 10, 100 // a single member then elects itself in 0.1 s instead of 1 s
 	ec.SnapshotCount, ec.SnapshotCatchUpEntries = snapshotEntries, catchUpEntries
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
-	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}))
+	core := zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}
+	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(core, zap.WithPanicHook(skipSnapshotOnFullDisk{})))
 	if err := os.MkdirAll(filepath.Dir(cfg.Dir), 0o700); err != nil {
 		return nil, err
 	}
@@ -117,6 +119,11 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			preloaded.stop()
 		}
 	}()
+	space := &reserve{dir: cfg.Dir, log: cfg.Log}
+	// etcd begins with 0.tmp, but after a run on a full disk only 1.tmp may have space. In a new store, both calls fail.
+	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes) != nil {
+		_ = os.Rename(space.walFile("1.tmp"), space.walFile("0.tmp"))
+	}
 	e, err := embed.StartEtcd(ec)
 	if errors.Is(err, wal.ErrCRCMismatch) || errors.Is(err, wal.ErrFileNotFound) || errors.Is(err, io.ErrUnexpectedEOF) {
 		err = fmt.Errorf("its log is %w: %w", store.ErrDamaged, err)
@@ -155,6 +162,12 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			cfg.Log.Warn("store is full", "err", err)
 		}
 	}
+	space.databaseBytes = e.Server.Backend().Size
+	if space.renewWAL() != nil { // the last run may have used most of the reserve, so keep the rest for deletions
+		space.written = maxUnreserved/2 + 1
+	}
+	space.renew()
+	s.reserve = space
 	return s, nil
 }
 

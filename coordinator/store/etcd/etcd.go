@@ -65,6 +65,7 @@ type Store struct {
 	page   int // largest page size of List
 
 	server   *embed.Etcd // nil for an external etcd
+	reserve  *reserve    // nil for an external etcd
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
@@ -106,6 +107,7 @@ func (s *Store) Close() error {
 	}
 	if s.server != nil {
 		s.server.Close()
+		_ = s.reserve.renewWAL() // etcd has deleted its next segment; without it, the next start has a smaller reserve
 	}
 	return err
 }
@@ -338,6 +340,9 @@ func (s *Store) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	}
 	budget := store.MaxRoundBytes
 	ops, err := s.ops(t.Then, &budget)
+	if err == nil {
+		err = s.reserve.admit(store.MaxRoundBytes-budget, t)
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -366,6 +371,9 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 			return 0, nil, err
 		}
 		nested[i] = clientv3.OpTxn(compares(t.If), ops, nil)
+	}
+	if err := s.reserve.admit(store.MaxRoundBytes-budget, ts...); err != nil {
+		return 0, nil, err
 	}
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
@@ -542,7 +550,7 @@ func (s *Store) Writable(ctx context.Context) error {
 			return errors.New("etcd reports that its data is corrupt")
 		}
 	}
-	if len(resp.Alarms) > 0 {
+	if len(resp.Alarms) > 0 || s.reserve.refusesObjects() {
 		return store.ErrFull
 	}
 	return nil
