@@ -67,6 +67,7 @@ type Agent struct {
 	podNet         *hostgw.Network // nil unless the network mode is host-gw
 	inventory      *inventory
 	runImageStore  func(context.Context) error
+	collectImages  func()
 	runtime        container.Runtime
 	runtimeInfo    container.Info
 	images         imageMode
@@ -229,6 +230,7 @@ func (a *Agent) buildRunner(context.Context) error {
 	deps := runner.Deps{
 		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, ProbeReports: a.reports, Events: a.events, Log: a.log,
 		ProbeUsage: a.probing.Usage, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.request, HTTPHook: a.attempter.HTTPHook,
+		Space: a.disk.space, CollectImages: a.collectImages,
 	}
 	if a.podNet != nil {
 		deps.PublishPorts = a.publishPorts
@@ -290,7 +292,7 @@ func (a *Agent) serve(ctx context.Context) error {
 	if a.podNet == nil {
 		wake.WaitAtMost(ctx, a.dns.Tried(), time.Second) // the first pods need the DNS server's address
 	}
-	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run)
+	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run, a.dir.KeepReserve)
 	if a.images.mode == spec.ImagesRun {
 		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the first session must report the stored images
 		start(a.runImageStore, a.standby.Run)

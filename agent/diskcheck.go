@@ -47,6 +47,12 @@ func (r *diskCheck) Problem() string {
 	return r.problem
 }
 
+// space returns the capacity of the file system. After an error, which check reports, all values are 0.
+func (r *diskCheck) space() datadir.Space {
+	space, _ := datadir.SpaceOf(r.dir)
+	return space
+}
+
 // request triggers a check without blocking. It is called when a pod fails to start.
 func (r *diskCheck) request() { wake.Notify(r.requested) }
 

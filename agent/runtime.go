@@ -67,7 +67,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		cfg.Images, a.runImageStore = observedStore{store, a.inventory.pulled}, store.Run
+		cfg.Images, a.runImageStore, a.collectImages = observedStore{store, a.inventory.pulled}, store.Run, store.CollectIfFull
 	}
 	if a.runtime, err = process.New(ctx, cfg); err == nil {
 		a.onStop(func() { a.runtime.Close() })

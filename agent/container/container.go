@@ -74,13 +74,9 @@ type Runtime interface {
 	// Logs writes a container's output to w as plain lines, oldest first. With opts.Follow it continues until ctx is done or the
 	// instance exits.
 	Logs(ctx context.Context, id ContainerID, opts LogOptions, w io.Writer) error
-	// VolumeUsage returns the disk usage of a PodVolume in bytes. It stops counting once the total exceeds limit. It fails with
-	// ErrNotFound if the pod or volume does not exist, and with ErrUnsupported for a memory volume.
-	VolumeUsage(ctx context.Context, pod PodRef, volume string, limit int64) (int64, error)
-	// StorageUsage returns the disk usage of a container instance in bytes. It counts the logs and the writable layer. If the
-	// container runs without an image, its private /tmp counts as the writable layer. StorageUsage stops counting once the total
-	// exceeds limit. It fails with ErrNotFound for an unknown instance.
-	StorageUsage(ctx context.Context, id ContainerID, limit int64) (int64, error)
+	// DiskUsage measures everything that a pod has stored on the node's disk, except in host paths. It also works for the data that
+	// StopPod has retained. It reads all of the pod's directories, so it can be slow. It fails with ErrNotFound for an unknown pod.
+	DiskUsage(ctx context.Context, pod PodRef) (DiskUsage, error)
 	// WriteFiles atomically replaces the contents of a PodVolume with files. It writes nothing if the contents are unchanged. It
 	// fails with ErrNotFound if the pod or volume does not exist.
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error
@@ -91,6 +87,17 @@ type Runtime interface {
 	Overhead(ctx context.Context) (time.Duration, error)
 	// Close releases the runtime's resources without stopping any pod.
 	Close() error
+}
+
+// DiskUsage is a pod's use of the node's disk. It does not include memory volumes.
+type DiskUsage struct {
+	// Bytes and Inodes are the totals. They include the pod's Dirs, the logs of earlier instances, and deleted files that are still open.
+	Bytes, Inodes int64
+	// Volumes has the bytes of each PodVolume.
+	Volumes map[string]int64
+	// Instances has the bytes of each instance's logs, termination message and writable layer. Without an image, the private /tmp
+	// counts as the writable layer.
+	Instances map[ContainerID]int64
 }
 
 // Conn is a connection to a pod's port. CloseWrite closes only the sending side.
@@ -203,7 +210,7 @@ type PodVolume struct {
 	// Memory is true if the volume is stored in memory, on a tmpfs. A reboot empties it.
 	Memory bool
 	// SizeLimit is in bytes, and 0 means unlimited. The kernel enforces it for a memory volume. For a disk volume, the caller
-	// must poll VolumeUsage.
+	// must poll Runtime.DiskUsage.
 	SizeLimit int64
 	// GID is the group that owns the volume and new files in it. With -1, each file gets the group of its creator.
 	GID int

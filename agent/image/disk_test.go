@@ -90,7 +90,7 @@ func TestGarbageCollectionDeletesLeastRecentlyUsedFirst(t *testing.T) {
 			{101, "found:1 imported:1 running:1"},
 		} {
 			fillTo(s, step.percent)
-			s.collectIfFull()
+			s.CollectIfFull()
 			equal(t, fmt.Sprint("images at ", step.percent), shortTags(t, must(New(s.cfg))), step.want)
 		}
 		equal(t, "events", *events, []string{"ImagesCollected", "ImagesCollected"})

@@ -104,17 +104,22 @@ func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	return s.release(rec.Layers), nil
 }
 
-// diskUse returns the percentage of the store's file system that is in use, and the number of free bytes. Both results are 0 if
-// they are unknown.
+// diskUse returns the percentage of the file system's bytes or inodes that is in use, whichever is higher, and the number of free
+// bytes. Both results are 0 if they are unknown.
 func (s *Store) diskUse() (percent float64, freeBytes int64) {
 	space, err := datadir.SpaceOf(s.layersDir)
 	if err != nil || space.Bytes == 0 {
 		return 0, 0
 	}
-	return 100 - 100*float64(space.FreeBytes)/float64(space.Bytes), space.FreeBytes
+	free := float64(space.FreeBytes) / float64(space.Bytes)
+	if space.Inodes > 0 {
+		free = min(free, float64(space.FreeInodes)/float64(space.Inodes))
+	}
+	return 100 - 100*free, space.FreeBytes
 }
 
-func (s *Store) collectIfFull() {
+// CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It stops at 80%.
+func (s *Store) CollectIfFull() {
 	if percent, _ := s.diskUse(); percent > highPercent {
 		s.collect(lowPercent)
 	}

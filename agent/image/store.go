@@ -112,7 +112,7 @@ func (s *Store) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-ticker.C:
-			s.collectIfFull()
+			s.CollectIfFull()
 			s.flush()
 		case <-ctx.Done():
 			wg.Wait()

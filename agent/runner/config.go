@@ -8,6 +8,7 @@
 // is kept until the pod is no longer assigned. Without a coordinator, the runner also releases deferred restarts itself (limiter.go).
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
+// storage.go enforces storage limits, and pressure.go evicts pods from a full disk.
 // environment.go, security.go, volumes.go and image.go turn a container's spec into its configuration for the runtime.
 package runner
 
@@ -19,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -49,8 +51,9 @@ const (
 	maxWriters = 8
 	// resendAfter is the time after which a pod's status is sent again if the coordinator has not acknowledged it.
 	resendAfter = 10 * time.Second
-	// storageInterval is the minimum pause between checks of the pods' disk usage. If a check is slow, the pause is longer, so
-	// that checks take at most 5% of the time.
+	// spaceInterval is how often the runner reads the disk's free space.
+	spaceInterval = 100 * time.Millisecond
+	// storageInterval is the pause between measurements of a pod's disk usage, unless the free space shrinks quickly.
 	storageInterval = 10 * time.Second
 	// maxEntries limits the tracked pods, including finished and stopping ones. Further assignments are refused.
 	maxEntries = 2 * container.MaxPods
@@ -130,9 +133,12 @@ type Deps struct {
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	// Memory returns a container's last measured memory use, or 0 if that is unknown. It is optional, and must not block or call the runner.
 	Memory func(uid, container string) (memory int64, at time.Time)
-	// Failed is called when a sandbox or container fails to start, or an image pull runs out of disk space. It is optional and
-	// must not block.
+	// Failed is called when a sandbox or container fails to start, or the disk is almost full. It is optional and must not block.
 	Failed func()
+	// Space returns the capacity of the pods' file system, or zero values if it is unknown.
+	Space func() datadir.Space
+	// CollectImages deletes unused images if the disk is almost full. It is optional.
+	CollectImages func()
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
 	Log      *slog.Logger

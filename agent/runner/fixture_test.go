@@ -19,6 +19,7 @@ import (
 	machine "github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -31,9 +32,11 @@ type fixture struct {
 	listTakes time.Duration
 	// failures counts the calls of Deps.Failed.
 	failures atomic.Int64
-	r        *runner.Runner
-	cfg      runner.Config
-	leased   bool
+	// disk is the simulated disk, or nil.
+	disk   atomic.Pointer[disk]
+	r      *runner.Runner
+	cfg    runner.Config
+	leased bool
 	// unassigned makes Slot fail with lease.ErrNotAssigned.
 	unassigned bool
 	// slotTakes is how long each call of Slot takes.
@@ -241,6 +244,7 @@ func (b *fixture) start() {
 	deps := runner.Deps{
 		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
+		Space: func() datadir.Space { return b.disk.Load().space() }, CollectImages: func() { b.disk.Load().set("images", 0) },
 	}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish

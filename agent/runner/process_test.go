@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -51,6 +52,7 @@ func startNode(t *testing.T, dir string) *node {
 	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1",
 		Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
 		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{
+		Space:   func() datadir.Space { return datadir.Space{} },
 		Runtime: runtime, ProbeReports: runner.NewProbeReports(), Addresses: addresses,
 		Prober: &fixture{rows: map[spec.ProbeID]prober.Target{}}, Events: n.events, Log: log,
 	})

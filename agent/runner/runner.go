@@ -105,6 +105,7 @@ type podEntry struct {
 	// written maps each volume to the version of its content that was last written.
 	written map[string]volumeVersion
 	limiter limiterState
+	storage limitCheck
 	// costs tracks the CPU time used by probes, for each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
 	nextCostCheck time.Time
@@ -165,7 +166,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.ctx = ctx
 	r.mu.Unlock()
 	r.wg.Go(func() { r.listLoop(ctx) })
-	r.wg.Go(func() { r.enforceStorageLimits(ctx) })
+	r.wg.Go(func() { r.watchStorage(ctx) })
 	r.wg.Go(func() { r.refreshFiles(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -832,11 +832,8 @@ func modTimes(t *testing.T, dir string) map[string]time.Time {
 func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		var used atomic.Int64
-		b.fake.Volumes = func(_ container.PodRef, name string) int64 {
-			if name == "small" {
-				return used.Load()
-			}
-			return 1 << 40
+		b.fake.Disk = func(container.PodRef) container.DiskUsage {
+			return container.DiskUsage{Volumes: map[string]int64{"small": used.Load(), "any": 1 << 40, "memory": 1 << 40}}
 		}
 		p := pod("a")
 		p.Spec.Volumes = []spec.Volume{

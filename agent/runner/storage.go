@@ -4,33 +4,53 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// storageUser is a snapshot of a pod, taken to measure the pod's disk usage.
+// storageUser is a snapshot of a pod that may have data on the disk.
 type storageUser struct {
-	ref       container.PodRef
-	spec      *spec.PodSpec
-	instances []pod.Instance
+	ref   container.PodRef
+	spec  *spec.PodSpec
+	class spec.FailoverClass
+	// limits is nil unless the pod is active.
+	limits *limitCheck
 }
 
-// enforceStorageLimits periodically evicts pods that use more disk space than their limits allow, until ctx ends.
-func (r *Runner) enforceStorageLimits(ctx context.Context) {
-	for pause := storageInterval; wake.Sleep(ctx, pause); {
-		begun := time.Now()
-		for _, u := range r.storageUsers() {
-			if why := r.exceededLimit(ctx, u); why != "" {
-				r.evict(u.ref, why)
-			}
+// limitCheck schedules the checks of a pod's storage limits. Only watchStorage uses it.
+type limitCheck struct {
+	// The next check is at the time latest. It is at the time earliest if the disk has lost enough space to exceed a limit.
+	earliest, latest time.Time
+	// headroom is the distance to the nearest limit at the last check, minus the bytes that the disk has lost since then.
+	headroom int64
+}
+
+// watchStorage evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
+// that is cheap, and measures pods only when necessary.
+func (r *Runner) watchStorage(ctx context.Context) {
+	var shortages [len(signals)]shortage
+	var last datadir.Space
+	for checked := time.Now(); wake.Sleep(ctx, spaceInterval); {
+		space := r.deps.Space()
+		if space == last && time.Since(checked) < time.Second {
+			continue
 		}
-		pause = max(storageInterval, 20*time.Since(begun))
+		for _, u := range r.storageUsers() {
+			r.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
+		}
+		last, checked = space, time.Now()
+		for i, s := range signals {
+			r.relieve(ctx, s, space, &shortages[i])
+		}
 	}
 }
 
@@ -38,51 +58,75 @@ func (r *Runner) storageUsers() (all []storageUser) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for ref, pe := range r.pods {
-		if pe.active() {
-			all = append(all, storageUser{ref, &pe.pod.Spec, slices.Clone(pe.seen.Instances)})
+		if pe.machine != nil {
+			u := storageUser{ref: ref, spec: &pe.pod.Spec, class: pe.class}
+			if pe.active() {
+				u.limits = &pe.storage
+			}
+			all = append(all, u)
 		}
 	}
 	return all
 }
 
-// exceededLimit returns the eviction message for the first exceeded storage limit, or "". Like the kubelet, it checks volumes,
-// then the pod, then containers. It only measures pods and volumes that have a limit.
-func (r *Runner) exceededLimit(ctx context.Context, u storageUser) (why string) {
-	podLimit := peak(u.spec, func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit })
-	var total int64
-	count := func(used int64, err error) int64 {
-		if err != nil {
-			if ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
-				r.deps.Log.Warn("cannot measure disk use", "pod_uid", u.ref.UID, "err", err)
-			}
-			return 0
+// measure returns a pod's disk usage, which is zero if it is unknown.
+func (r *Runner) measure(ctx context.Context, ref container.PodRef) container.DiskUsage {
+	used, err := r.deps.Runtime.DiskUsage(ctx, ref)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
+		r.deps.Log.Warn("cannot measure disk use", "pod_uid", ref.UID, "err", err)
+	}
+	return used
+}
+
+// nextMeasurement returns when a measurement may be repeated. It waits at least the given pause, and measuring gets 5% of the time.
+func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
+	return time.Now().Add(max(pause, 20*time.Since(begun)))
+}
+
+// checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the pod, then
+// containers. It only measures pods that have a limit. lost is how many bytes the disk has lost since the last call.
+func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
+	c, begun := u.limits, time.Now()
+	if c == nil {
+		return
+	}
+	if c.headroom -= lost; begun.Before(c.earliest) || c.headroom >= 0 && begun.Before(c.latest) {
+		return
+	}
+	c.headroom = math.MaxInt64
+	used, why := sync.OnceValue(func() container.DiskUsage { return r.measure(ctx, u.ref) }), ""
+	check := func(bytes, limit int64, format string, args ...any) {
+		if c.headroom = min(c.headroom, limit-bytes); bytes > limit && why == "" {
+			why = fmt.Sprintf(format, append(args, bytesText(limit))...)
 		}
-		total += used
-		return used
 	}
 	for _, v := range u.spec.Volumes {
-		e := v.EmptyDir
-		if e == nil || e.Memory || max(e.SizeLimit, podLimit) == 0 {
-			continue
-		}
-		if used := count(r.deps.Runtime.VolumeUsage(ctx, u.ref, v.Name, max(e.SizeLimit, podLimit))); e.SizeLimit > 0 && used > e.SizeLimit {
-			return fmt.Sprintf("Usage of EmptyDir volume %q exceeds the limit %q.", v.Name, bytesText(e.SizeLimit))
+		if e := v.EmptyDir; e != nil && !e.Memory && e.SizeLimit > 0 {
+			check(used().Volumes[v.Name], e.SizeLimit, "Usage of EmptyDir volume %q exceeds the limit %q.", v.Name)
 		}
 	}
-	for _, in := range u.instances {
-		sc := u.spec.Container(in.Name)
-		if podLimit == 0 || sc == nil || !in.Running {
-			continue
-		}
-		limit := sc.Resources.EphemeralStorageLimit
-		if used := count(r.deps.Runtime.StorageUsage(ctx, container.ContainerID(in.ID), podLimit)); limit > 0 && used > limit {
-			why = fmt.Sprintf("Container %s exceeded its local ephemeral storage limit %q.", sc.Name, bytesText(limit))
+	if limit := peak(u.spec, func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit }); limit > 0 {
+		check(used().Bytes, limit, "Pod ephemeral local storage usage exceeds the total limit of containers %s.")
+	}
+	for _, in := range r.runningInstances(u.ref) {
+		if sc := u.spec.Container(in.Name); sc != nil && sc.Resources.EphemeralStorageLimit > 0 {
+			check(used().Instances[container.ContainerID(in.ID)], sc.Resources.EphemeralStorageLimit,
+				"Container %s exceeded its local ephemeral storage limit %q.", sc.Name)
 		}
 	}
-	if podLimit > 0 && total > podLimit {
-		return fmt.Sprintf("Pod ephemeral local storage usage exceeds the total limit of containers %s.", bytesText(podLimit))
+	c.earliest, c.latest = nextMeasurement(begun, 0), nextMeasurement(begun, storageInterval)
+	if why != "" {
+		r.evict(ctx, u.ref, why)
 	}
-	return why
+}
+
+func (r *Runner) runningInstances(ref container.PodRef) []pod.Instance {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if pe := r.pods[ref]; pe != nil {
+		return slices.DeleteFunc(slices.Clone(pe.seen.Instances), func(in pod.Instance) bool { return !in.Running })
+	}
+	return nil
 }
 
 // bytesText formats n with the largest binary unit that divides it, such as "3Mi".
@@ -95,15 +139,33 @@ func bytesText(n int64) string {
 	return strconv.FormatInt(n, 10) + units[unit]
 }
 
-func (r *Runner) evict(ref container.PodRef, why string) {
+// evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a grace period, because they could
+// fill the disk in that time. A finished pod only loses its data.
+func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	pe := r.pods[ref]
-	if pe == nil || pe.machine == nil {
+	if pe == nil {
+		r.mu.Unlock()
 		return
 	}
 	r.deps.Log.Warn("pod evicted", "pod", pe.pod.Key().String(), "epoch", ref.Epoch, "why", why)
+	if pe.stopped || pe.status.Phase.Final() {
+		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: pod.ReasonEvicted, Message: why + " Its volumes and logs are deleted."})
+	}
 	pe.machine.Evict(why)
 	r.saveLocked(pe)
 	r.syncLocked(pe)
+	r.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	// Wait until the exits are observed, because RemovePod deletes their records. RemovePod also kills what is left after an error.
+	for end := time.Now().Add(pod.MinGrace); len(r.runningInstances(ref)) > 0 && time.Now().Before(end) && wake.Sleep(ctx, minRecheck); {
+		for _, in := range r.runningInstances(ref) {
+			_ = r.deps.Runtime.StopContainer(ctx, container.ContainerID(in.ID), 0)
+		}
+	}
+	if err := r.deps.Runtime.RemovePod(ctx, ref); err != nil && r.ctx.Err() == nil {
+		r.deps.Log.Warn("cannot delete the data of an evicted pod", "pod_uid", ref.UID, "err", err)
+	}
 }

@@ -91,7 +91,7 @@ func (t *termState) reconcileDeployment(
 	for _, p := range t.index.ByOwner[d.UID] {
 		revisions[p.UID] = p.PodRevision
 		shown := fleet.PodStatus(v, p)
-		w := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase}
+		w := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			w.ReadySince = c.TransitionTime
 		}

@@ -16,6 +16,10 @@ import (
 // minLife is how old a pod must be before it can be replaced for having succeeded or failed.
 const minLife = 10 * time.Second
 
+// minEvictedLife replaces minLife for a pod that its node has evicted, because the replacement may fill a disk again. The value is
+// the kubelet's evictionPressureTransitionPeriod.
+const minEvictedLife = 5 * time.Minute
+
 // Pod is a Deployment's pod with its current state.
 type Pod struct {
 	*spec.Pod
@@ -26,6 +30,8 @@ type Pod struct {
 	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
 	Phase      spec.Phase
+	// Evicted is true if the pod's node has evicted it.
+	Evicted bool
 }
 
 // Decision lists the next changes for a Deployment.
@@ -134,7 +140,11 @@ func (r *rollout) finished(p Pod) bool {
 	if !p.Phase.Final() {
 		return false
 	}
-	if due := p.CreateTime.Add(minLife); due.After(r.Now) {
+	life := minLife
+	if p.Evicted {
+		life = minEvictedLife
+	}
+	if due := p.CreateTime.Add(life); due.After(r.Now) {
 		r.recheck(due)
 		return false
 	}

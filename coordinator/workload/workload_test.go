@@ -127,6 +127,19 @@ func TestAPodThatFailsAtOnceIsNotReplacedAtOnce(t *testing.T) {
 	}
 }
 
+func TestAnEvictedPodIsReplacedAtTheAgeOfFiveMinutes(t *testing.T) {
+	w := &world{d: deployment(1, "a")}
+	w.step()
+	w.pods[0].Phase, w.pods[0].Evicted = spec.PhaseFailed, true
+	due := w.pods[0].CreateTime.Add(5 * time.Minute)
+	if out := w.decide(due.Add(-time.Second)); len(out.Create) != 0 || !out.Recheck.Equal(due) {
+		t.Errorf("a second earlier: %d created, next check at %v", len(out.Create), out.Recheck)
+	}
+	if out := w.decide(due); len(out.Create) != 1 {
+		t.Errorf("%d created, want 1", len(out.Create))
+	}
+}
+
 func TestScaleDownDeletesLeastValuablePods(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	w.step()

@@ -4,11 +4,12 @@ package dirtree
 import (
 	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // RemoveAll is like os.RemoveAll, but also removes directories whose mode denies access to their owner. Containers and overlayfs
@@ -27,93 +28,97 @@ func RemoveAll(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file descriptor.
-const maxDepth = 256
+const (
+	// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file descriptor.
+	maxDepth = 256
+	// tooDeepBytes is the size that DiskUsage assumes for a deeper tree, so that depth can't hide files from a limit.
+	tooDeepBytes = 1 << 50
+	// readDirBatch is the number of directory entries to read at a time.
+	readDirBatch = 256
+)
 
-// DiskUsage returns the disk space, in bytes, used by the files in the given directory tree. It stops counting once the total
-// exceeds the limit, and skips files that are more than 256 directories deep.
-func DiskUsage(ctx context.Context, root *os.Root, limit int64) (int64, error) {
-	u := diskCounter{ctx: ctx, limit: limit, linked: map[inode]bool{}}
-	if err := u.directory(root, 0); err != nil && !errors.Is(err, errOverLimit) {
-		return 0, err
+// Usage is the disk usage of a directory tree.
+type Usage struct {
+	Bytes, Inodes int64
+	// Subtrees has the bytes of each directory two levels below the root, by its relative path, such as "a/b".
+	Subtrees map[string]int64
+}
+
+// DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories and other file systems. A tree that is
+// more than 256 directories deep counts as 1 PiB. deleted has links in /proc to open files. DiskUsage adds those that are deleted and are
+// stored on dir's file system or on an overlayfs.
+func DiskUsage(ctx context.Context, dir string, deleted []string) (Usage, error) {
+	var st unix.Stat_t
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return Usage{}, err
 	}
-	return u.bytes, nil
+	defer root.Close()
+	if err := unix.Stat(dir, &st); err != nil {
+		return Usage{}, err
+	}
+	u := diskCounter{Usage: Usage{Subtrees: map[string]int64{}}, device: st.Dev, seen: map[inode]bool{}}
+	u.directory(ctx, root, "", 0)
+	for _, path := range deleted {
+		var f syscall.Stat_t
+		var on unix.Statfs_t
+		if syscall.Stat(path, &f) == nil && f.Nlink == 0 &&
+			(f.Dev == u.device || unix.Statfs(path, &on) == nil && on.Type == unix.OVERLAYFS_SUPER_MAGIC) {
+			u.add(&f)
+		}
+	}
+	return u.Usage, ctx.Err()
 }
 
 // diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not follow symlinks.
 type diskCounter struct {
-	ctx    context.Context
-	bytes  int64
-	limit  int64
-	linked map[inode]bool // hard-linked files that were already counted
+	Usage
+	device uint64
+	seen   map[inode]bool // hard-linked and deleted files that were already counted
 }
 
 type inode struct{ device, number uint64 }
 
-var errOverLimit = errors.New("limit exceeded")
-
-// readDirBatch is the number of directory entries to read at a time.
-const readDirBatch = 256
-
-func (u *diskCounter) directory(root *os.Root, depth int) error {
+// directory counts the entries of root. parent is the name of root.
+func (u *diskCounter) directory(ctx context.Context, root *os.Root, parent string, depth int) {
 	dir, err := root.Open(".")
 	if err != nil {
-		return nil //nolint:nilerr // skip deleted and unreadable directories
+		return
 	}
 	defer dir.Close()
-	if info, err := dir.Stat(); err == nil {
-		if err := u.add(info); err != nil {
-			return err
-		}
-	}
-	for {
-		entries, err := dir.ReadDir(readDirBatch)
-		for _, e := range entries {
-			info, err := root.Lstat(e.Name())
+	for err == nil && ctx.Err() == nil {
+		var names []string
+		names, err = dir.Readdirnames(readDirBatch)
+		for _, name := range names {
+			info, err := root.Lstat(name)
 			if err != nil {
-				continue // deleted since ReadDir
+				continue // deleted since Readdirnames
 			}
+			st, before := info.Sys().(*syscall.Stat_t), u.Bytes
 			if !info.IsDir() {
-				err = u.add(info)
-			} else if depth < maxDepth {
-				err = u.subdirectory(root, e.Name(), depth)
+				u.add(st)
+			} else if depth >= maxDepth {
+				u.Bytes = max(u.Bytes, tooDeepBytes)
+			} else if st.Dev == u.device {
+				u.Bytes, u.Inodes = u.Bytes+st.Blocks*512, u.Inodes+1
+				if sub, err := root.OpenRoot(name); err == nil {
+					u.directory(ctx, sub, name, depth+1)
+					sub.Close()
+				}
+				if depth == 1 {
+					u.Subtrees[parent+"/"+name] = u.Bytes - before
+				}
 			}
-			if err != nil {
-				return err
-			}
-		}
-		if errors.Is(err, io.EOF) || err == nil && len(entries) == 0 {
-			return u.ctx.Err()
-		}
-		if err != nil {
-			return nil //nolint:nilerr // skip deleted and unreadable directories
 		}
 	}
 }
 
-func (u *diskCounter) subdirectory(root *os.Root, name string, depth int) error {
-	sub, err := root.OpenRoot(name)
-	if err != nil {
-		return nil //nolint:nilerr // skip deleted and unreadable directories
-	}
-	defer sub.Close()
-	return u.directory(sub, depth+1)
-}
-
-func (u *diskCounter) add(info fs.FileInfo) error {
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return nil
-	}
-	if st.Nlink > 1 && !info.IsDir() {
-		id := inode{st.Dev, st.Ino}
-		if u.linked[id] {
-			return nil
+func (u *diskCounter) add(st *syscall.Stat_t) {
+	if id := (inode{st.Dev, st.Ino}); st.Nlink != 1 {
+		if u.seen[id] {
+			return
 		}
-		u.linked[id] = true
+		u.seen[id] = true
 	}
-	if u.bytes += st.Blocks * 512; u.bytes > u.limit {
-		return errOverLimit
-	}
-	return u.ctx.Err()
+	u.Bytes, u.Inodes = u.Bytes+st.Blocks*512, u.Inodes+1
 }

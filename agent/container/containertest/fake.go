@@ -53,10 +53,8 @@ type Fake struct {
 	OnExec func(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error)
 	// OnInteract handles Interact for a running container. If it blocks, it must honor ctx. If it is nil, commands exit with 0.
 	OnInteract func(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error)
-	// Volumes returns a volume's disk usage in bytes. If it is nil, the size of the written files is used.
-	Volumes func(pod container.PodRef, volume string) int64
-	// Storage returns an instance's disk usage in bytes. If it is nil, the usage is 0.
-	Storage func(id container.ContainerID) int64
+	// Disk returns the disk usage of a pod that has a sandbox or retained data. If it is nil, only the files in volumes count.
+	Disk func(pod container.PodRef) container.DiskUsage
 	// Store is returned by Images.
 	Store container.Images
 	// RuntimeInfo is returned by Info. NewFake sets defaults.
@@ -116,14 +114,6 @@ func (f *Fake) Images() container.Images { return f.Store }
 func (f *Fake) Dirs(ref container.PodRef) container.Dirs {
 	dir := fmt.Sprintf("/pods/%s-%d", ref.UID, ref.Epoch)
 	return container.Dirs{Pod: dir, Home: dir + "/home", Tmp: dir + "/tmp"}
-}
-
-// StorageUsage implements container.Runtime.
-func (f *Fake) StorageUsage(_ context.Context, id container.ContainerID, _ int64) (int64, error) {
-	if f.Storage == nil {
-		return 0, nil
-	}
-	return f.Storage(id), nil
 }
 
 // FailNext makes the next call of the named method, such as "StartContainer", fail with err. Repeated calls queue further errors.
@@ -522,28 +512,28 @@ func (f *Fake) List(context.Context) (container.List, error) {
 	return l, nil
 }
 
-// VolumeUsage implements container.Runtime.
-func (f *Fake) VolumeUsage(_ context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
+// DiskUsage implements container.Runtime.
+func (f *Fake) DiskUsage(_ context.Context, ref container.PodRef) (container.DiskUsage, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p := f.pods[ref.UID]
-	at := -1
-	if p != nil && p.PodRef == ref {
-		at = slices.IndexFunc(p.cfg.Volumes, func(v container.PodVolume) bool { return v.Name == volume })
+	if p == nil || p.PodRef != ref {
+		p = f.retained[ref]
 	}
-	switch {
-	case at < 0:
-		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
-	case p.cfg.Volumes[at].Memory:
-		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
-	case f.Volumes != nil:
-		return min(f.Volumes(ref, volume), limit+1), nil
+	if p == nil {
+		return container.DiskUsage{}, fmt.Errorf("pod %s: %w", ref.UID, container.ErrNotFound)
 	}
-	var used int64
-	for _, text := range p.files[volume] {
-		used += int64(len(text))
+	if f.Disk != nil {
+		return f.Disk(ref), nil
 	}
-	return min(used, limit+1), nil
+	u := container.DiskUsage{Volumes: map[string]int64{}}
+	for volume, files := range p.files {
+		for _, text := range files {
+			u.Volumes[volume] += int64(len(text))
+			u.Bytes, u.Inodes = u.Bytes+int64(len(text)), u.Inodes+1
+		}
+	}
+	return u, nil
 }
 
 // Config returns the configuration of a container's newest instance, and whether such an instance exists.

@@ -604,10 +604,9 @@ func volumes(t *testing.T, s *suite) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const limit = int64(1) << 30
-	before, err := s.VolumeUsage(s.ctx, ref, "v", limit)
-	if err != nil || before > 16<<10 {
-		t.Fatalf("an empty volume uses %d bytes, %v", before, err)
+	before, err := s.DiskUsage(s.ctx, ref)
+	if err != nil || before.Volumes["v"] > 16<<10 {
+		t.Fatalf("a pod with an empty volume uses %+v, %v", before, err)
 	}
 	c := config("fill", 0, s.Fill)
 	c.Mounts = []container.Mount{{Volume: "v", Target: "/volume"}}
@@ -618,23 +617,19 @@ func volumes(t *testing.T, s *suite) {
 	if end := s.waitForExit(t, started.ID); end.ExitCode != 0 {
 		t.Fatalf("the container exited with %d", end.ExitCode)
 	}
-	if after, err := s.VolumeUsage(s.ctx, ref, "v", limit); err != nil || after-before < 64<<10 || after-before > 200<<10 {
-		t.Errorf("the volume uses %d bytes, %v; it contains one file of 100,000 bytes with two hard links", after, err)
+	after, err := s.DiskUsage(s.ctx, ref)
+	if grown := after.Volumes["v"] - before.Volumes["v"]; err != nil || grown < 64<<10 || grown > 190<<10 || after.Bytes < grown {
+		t.Errorf("the pod uses %+v, %v; its volume contains one file of 100,000 bytes with two hard links", after, err)
 	}
-	if some, err := s.VolumeUsage(s.ctx, ref, "v", 1); err != nil || some < 2 {
-		t.Errorf("with a limit of one byte: %d, %v", some, err)
+	if err := s.StopPod(s.ctx, ref); err != nil {
+		t.Fatal(err)
 	}
-	for _, x := range []struct {
-		ref    container.PodRef
-		volume string
-	}{
-		{ref, "other"},
-		{container.PodRef{UID: "other", Epoch: 1}, "v"},
-		{container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}, "v"},
-		{ref, "../volumes/v"},
-	} {
-		if _, err := s.VolumeUsage(s.ctx, x.ref, x.volume, limit); !errors.Is(err, container.ErrNotFound) {
-			t.Errorf("volume %s of %v: %v", x.volume, x.ref, err)
+	if retained, err := s.DiskUsage(s.ctx, ref); err != nil || retained.Volumes["v"] != after.Volumes["v"] {
+		t.Errorf("without a sandbox, the pod uses %+v, %v", retained, err)
+	}
+	for _, other := range []container.PodRef{{UID: "other", Epoch: 1}, {UID: ref.UID, Epoch: ref.Epoch + 1}} {
+		if _, err := s.DiskUsage(s.ctx, other); !errors.Is(err, container.ErrNotFound) {
+			t.Errorf("pod %v: %v", other, err)
 		}
 	}
 }

@@ -214,11 +214,11 @@ func TestWritableLayerBelongsToOneInstanceAndIsMeasured(t *testing.T) {
 		t.Fatal(out)
 	}
 	used := func() int64 {
-		n, err := b.StorageUsage(b.ctx, c.ID, 1<<30)
+		u, err := b.DiskUsage(b.ctx, b.listedPod().PodRef)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return n
+		return u.Instances[c.ID]
 	}
 	if n := used(); n < 1<<20 || n > 3<<19 {
 		t.Errorf("the container uses %d bytes, want a little more than 1 MiB", n)

@@ -8,27 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/dirtree"
 )
-
-// VolumeUsage implements container.Runtime. Files more than 256 directories deep are not counted.
-func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
-	p := r.lookup(ref.UID)
-	if p == nil || p.ref != ref || !validVolume(volume) || !p.isReady() {
-		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
-	}
-	if p.mountsInMemory(volume) || isMountPoint(r.volumeDir(p, volume)) {
-		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
-	}
-	n, err := diskUsage(ctx, r.volumeDir(p, volume), limit)
-	if err != nil {
-		return 0, fmt.Errorf("measure volume %s of pod %s: %w", volume, ref.UID, err)
-	}
-	return n, nil
-}
 
 // mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's mount namespace.
 func (p *pod) mountsInMemory(volume string) bool {
@@ -36,27 +21,46 @@ func (p *pod) mountsInMemory(volume string) bool {
 	return slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == path })
 }
 
-// StorageUsage implements container.Runtime. Files more than 256 directories deep are not counted.
-func (r *Runtime) StorageUsage(ctx context.Context, id container.ContainerID, limit int64) (int64, error) {
-	p, name, instance, err := r.resolve(id)
-	if err != nil {
-		return 0, err
+// DiskUsage implements container.Runtime.
+func (r *Runtime) DiskUsage(ctx context.Context, ref container.PodRef) (container.DiskUsage, error) {
+	dir, processes := r.retainedDir(ref), []supervisor.Stat(nil)
+	if p := r.lookup(ref.UID); p != nil && p.ref == ref && p.isReady() && p.err == nil {
+		if dir = p.dir; p.sup.Alive() {
+			processes = r.procs.snapshot().tree(p.sup.PID)
+		}
 	}
-	n, err := diskUsage(ctx, filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), limit)
-	if err != nil {
-		return 0, fmt.Errorf("measure storage of container %s: %w", name, err)
+	used, err := dirtree.DiskUsage(ctx, dir, deletedFiles(processes))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = container.ErrNotFound
 	}
-	return n, nil
+	if err != nil {
+		return container.DiskUsage{}, fmt.Errorf("measure the disk usage of pod %s: %w", ref.UID, err)
+	}
+	u := container.DiskUsage{
+		Bytes: used.Bytes, Inodes: used.Inodes, Volumes: map[string]int64{}, Instances: map[container.ContainerID]int64{},
+	}
+	for path, bytes := range used.Subtrees {
+		switch parent, name, _ := strings.Cut(path, "/"); parent {
+		case supervisor.VolumesDir:
+			u.Volumes[name] = bytes
+		case supervisor.ContainersDir:
+			name, instance, _ := strings.Cut(name, "_")
+			u.Instances[containerID(ref.UID, name, instance)] = bytes
+		}
+	}
+	return u, nil
 }
 
-func diskUsage(ctx context.Context, dir string, limit int64) (int64, error) {
-	root, err := os.OpenRoot(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, container.ErrNotFound
+// deletedFiles returns paths in /proc of the deleted files that the processes have open or mapped.
+func deletedFiles(processes []supervisor.Stat) (paths []string) {
+	for _, s := range processes {
+		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.PID)) // Glob fails only for a bad pattern
+		mapped, _ := filepath.Glob(fmt.Sprintf("/proc/%d/map_files/*", s.PID))
+		for _, link := range append(links, mapped...) {
+			if target, _ := os.Readlink(link); strings.HasSuffix(target, " (deleted)") {
+				paths = append(paths, link)
+			}
+		}
 	}
-	if err != nil {
-		return 0, err
-	}
-	defer root.Close()
-	return dirtree.DiskUsage(ctx, root, limit)
+	return paths
 }

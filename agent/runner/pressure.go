@@ -1,0 +1,122 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// signal is one of the kubelet's eviction signals.
+type signal struct {
+	name, resource string
+	// percent is the share of the capacity below which pods are evicted.
+	percent int64
+	// negligible is a usage that never causes an eviction on its own.
+	negligible int64
+	space      func(datadir.Space) (free, capacity int64)
+	used       func(container.DiskUsage) int64
+	text       func(int64) string
+}
+
+// signals has the kubelet's default thresholds for hard eviction.
+var signals = [...]signal{
+	{
+		"nodefs.available", "ephemeral-storage", 10, 16 << 20,
+		func(s datadir.Space) (int64, int64) { return s.FreeBytes, s.Bytes }, func(u container.DiskUsage) int64 { return u.Bytes },
+		func(n int64) string { return fmt.Sprint(n>>20, "Mi") },
+	},
+	{
+		"nodefs.inodesFree", "inodes", 5, 256,
+		func(s datadir.Space) (int64, int64) { return int64(s.FreeInodes), int64(s.Inodes) },
+		func(u container.DiskUsage) int64 { return u.Inodes }, func(n int64) string { return fmt.Sprint(n) },
+	},
+}
+
+// threshold returns the amount that must be free, and the amount that is free.
+func (s signal) threshold(space datadir.Space) (threshold, free int64) {
+	free, capacity := s.space(space)
+	return capacity / 100 * s.percent, free
+}
+
+// shortage is the state of one signal while it is below its threshold.
+type shortage struct {
+	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.
+	next time.Time
+	// used is the result of the last measurement, and free is the most that has been free since then.
+	free int64
+	used map[container.PodRef]int64
+}
+
+// relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod.
+func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
+	threshold, free := s.threshold(space)
+	if free >= threshold {
+		*last = shortage{}
+		return
+	}
+	if time.Now().Before(last.next) && free >= last.free/2 { // this pause also gives the file system time to free an evicted pod's blocks
+		last.free = max(last.free, free)
+		return
+	}
+	if r.deps.CollectImages != nil {
+		r.deps.CollectImages()
+	}
+	if threshold, free = s.threshold(r.deps.Space()); free >= threshold {
+		return
+	}
+	begun, used := time.Now(), map[container.PodRef]int64{}
+	var pods []candidate
+	for _, u := range r.storageUsers() {
+		used[u.ref] = s.used(r.measure(ctx, u.ref))
+		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
+	}
+	victim, ok := s.victim(pods, threshold, free, last.free-free)
+	*last = shortage{nextMeasurement(begun, storageInterval), free, used}
+	if ok {
+		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s.",
+			s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
+	} else if r.deps.Failed != nil {
+		r.deps.Failed() // if the disk is full, the node reports DiskPressure
+	}
+}
+
+// candidate is a pod's usage of one resource, and its growth since the last measurement.
+type candidate struct {
+	ref          container.PodRef
+	stay         bool
+	used, growth int64
+}
+
+// victim chooses the pod to evict. It reports false if no eviction would help. lost is how much the free space has shrunk since the last
+// measurement, and is not positive at the first one.
+//
+// Evictions help if they can end the shortage and free at least half of the threshold. The largest pod goes first. Pods of the class Stay
+// count only if the others are not enough. If even all pods are not enough, something else has filled the disk. A pod is then evicted only
+// if it is taking the rest: it caused half of the loss, and it uses more than is left.
+func (s signal) victim(pods []candidate, threshold, free, lost int64) (candidate, bool) {
+	slices.SortFunc(pods, func(a, b candidate) int { return cmp.Compare(b.used, a.used) })
+	var total int64
+	for _, stay := range []bool{false, true} {
+		var group []candidate
+		for _, p := range pods {
+			if p.stay == stay {
+				group, total = append(group, p), total+p.used
+			}
+		}
+		if total >= max(threshold-free, threshold/2) {
+			return group[0], true
+		}
+	}
+	for _, p := range pods {
+		if lost > 0 && p.growth >= lost/2 && p.growth > 0 && p.used > max(free, s.negligible) {
+			return p, true
+		}
+	}
+	return candidate{}, false
+}
