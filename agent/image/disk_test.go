@@ -180,3 +180,17 @@ func eventually(t *testing.T, what string, done func() bool) {
 		}
 	}
 }
+
+func TestImagesAreCollectedWhenInodesRunOut(t *testing.T) {
+	onSmallDisk(t, func(s *Store, registry *imagetest.Registry) {
+		must(s.Pull(t.Context(), registry.Push(t, "old:1", sizedImage(t, "old", 1)), nil, nil))
+		ageImages(s)
+		var fs unix.Statfs_t
+		check(t, unix.Statfs(s.cfg.Dir, &fs))
+		check(t, unix.Mount("", s.cfg.Dir, "", unix.MS_REMOUNT, fmt.Sprint("nr_inodes=", fs.Files-fs.Ffree+1)))
+		s.CollectIfFull()
+		if tags := shortTags(t, s); tags != "" {
+			t.Errorf("images: %s", tags)
+		}
+	})
+}

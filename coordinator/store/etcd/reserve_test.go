@@ -17,11 +17,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// smallDisk mounts a file system of 160 MiB and 200 inodes.
+// smallDisk mounts a file system of 200 MiB and 200 inodes.
 func smallDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := unix.Mount("none", dir, "tmpfs", 0, "size=160m,nr_inodes=200"); err != nil {
+	if err := unix.Mount("none", dir, "tmpfs", 0, "size=200m,nr_inodes=200"); err != nil {
 		t.Skipf("cannot mount a file system: %v", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
@@ -132,7 +132,7 @@ func TestStoreSurvivesAFullDisk(t *testing.T) {
 	if err := s.Writable(t.Context()); err != nil {
 		t.Errorf("with free space: %v", err)
 	}
-	for range 3 * segmentBytes >> 20 {
+	for range 2*segmentBytes>>20 + 1 { // etcd starts two more segments
 		putBlob(t, s, "late", 1<<20)
 	}
 }
