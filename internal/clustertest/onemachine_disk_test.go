@@ -87,3 +87,32 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))
 	c.Eventually(30*time.Second, "an event names the pod", func() bool { return c.warning("filler", "Evicted") != "" })
 }
+
+func TestDeploymentDoesNotReplaceAnEvictedPodAtOnce(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 1)
+	c.Apply(`apiVersion: apps/v1
+kind: Deployment
+metadata: {name: writer}
+spec:
+  selector: {matchLabels: {app: writer}}
+  template:
+    metadata: {labels: {app: writer}}
+    spec:
+      containers:
+      - name: c
+        command: [sh, -c, "head -c 2000000 /dev/zero >$MUSTER_POD_DIR/f; sleep 999"]
+        resources: {limits: {ephemeral-storage: 1Mi}}
+`)
+	name := ""
+	c.Eventually(30*time.Second, "the pod is evicted", func() bool {
+		for _, p := range c.Pods("app=writer") {
+			name = p.Metadata.Name
+		}
+		return c.warning(name, "Evicted") != ""
+	})
+	time.Sleep(11 * time.Second) // any other failed pod is replaced at the age of 10 s
+	if pods := c.Pods("app=writer"); len(pods) != 1 || pods[0].Metadata.Name != name {
+		t.Errorf("the pods are %+v, want only %s", pods, name)
+	}
+}
