@@ -60,11 +60,12 @@ type pod struct {
 
 func runPod(self []string, data, dir string) int {
 	ready := os.NewFile(3, "ready")
-	// A supervisor exits only on Remove or SIGKILL. Other termination signals are caught and discarded. They must not be set to
-	// SIG_IGN, because containers would inherit that.
-	chld, caught := make(chan os.Signal, 1), make(chan os.Signal, 1)
+	// No signal except SIGKILL ends a supervisor that has containers. The signals must not be set to SIG_IGN, because containers
+	// would inherit that.
+	chld, caught, term := make(chan os.Signal, 1), make(chan os.Signal, 1), make(chan os.Signal, 1)
+	signal.Notify(term, unix.SIGTERM)
 	signal.Notify(chld, unix.SIGCHLD)
-	signal.Notify(caught, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
+	signal.Notify(caught, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
 	p, l, err := newPod(self, data, dir)
 	if err != nil {
 		code := CodeOther
@@ -77,7 +78,23 @@ func runPod(self []string, data, dir string) int {
 	ready.WriteString("ok")
 	ready.Close()
 	go p.accept(l)
+	go p.exitWhenEmpty(term)
 	return p.loop(chld, caught)
+}
+
+// exitWhenEmpty waits for the signal, and exits the process once no container is running. At the end of a shutdown, systemd sends
+// SIGTERM to all processes and waits for them.
+func (p *pod) exitWhenEmpty(term <-chan os.Signal) {
+	<-term
+	for empty := false; !empty; time.Sleep(100 * time.Millisecond) {
+		p.mu.Lock()
+		empty = !slices.ContainsFunc(slices.Collect(maps.Values(p.newest)), func(in *instance) bool { return in.starting || in.rec.Running })
+		p.removing = p.removing || empty
+		p.mu.Unlock()
+	}
+	p.remove()
+	p.storeAll()
+	os.Exit(0)
 }
 
 func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {

@@ -103,19 +103,32 @@ func startSupervisor(t testing.TB, bin string) *testSupervisor {
 	return &testSupervisor{dir, cmd}
 }
 
-func TestSupervisorSurvivesSIGTERM(t *testing.T) {
+func TestSIGTERMEndsSupervisorOnlyAfterItsLastContainer(t *testing.T) {
 	s := startSupervisor(t, containertest.BuildSupervisor(t))
-	if err := s.proc.Process.Signal(unix.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
 	c := supervisor.Client{Dir: s.dir}
-	for range 3 {
-		if _, err := c.State(t.Context()); err != nil {
+	names := []string{"first", "second"}
+	for _, name := range names {
+		cfg := supervisor.StartConfig{Name: name, Instance: "1", Argv: []string{"/bin/sleep", "1000"}, WorkingDir: "/", UID: -1, GID: -1}
+		if _, err := c.Start(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := c.Remove(t.Context()); err != nil {
-		t.Error(err)
+	if err := s.proc.Process.Signal(unix.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range names {
+		time.Sleep(300 * time.Millisecond)
+		if st, err := c.State(t.Context()); err != nil || !st.Containers[1].Running {
+			t.Fatalf("before %s stops: %+v, %v", name, st, err)
+		}
+		_ = c.Stop(t.Context(), name, "1", time.Minute) // the supervisor may exit before its last reply
+	}
+	defer time.AfterFunc(20*time.Second, func() { s.proc.Process.Kill() }).Stop()
+	if err := s.proc.Wait(); err != nil {
+		t.Fatalf("the supervisor has not exited by itself: %v", err)
+	}
+	if all, err := supervisor.ReadContainerRecords(s.dir); err != nil || len(all) != 2 || all[0].Running || all[1].Running {
+		t.Errorf("the records are %+v, %v, want two exits", all, err)
 	}
 }
 
