@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -47,15 +48,18 @@ import (
 // Agent contains the parts of a running agent. The fields are listed in the order in which Run sets them. Run sets all fields
 // before it starts any part.
 type Agent struct {
-	cfg         Config
-	log         *slog.Logger
-	events      *event.Recorder
-	infoChanged chan struct{} // notifies the session that the node info has changed
-	cleanups    []func()
+	cfg          Config
+	log          *slog.Logger
+	events       *event.Recorder
+	infoChanged  chan struct{} // notifies the session that the node info has changed
+	joined       chan struct{} // is notified when a coordinator accepts a session
+	cleanups     []func()
+	shuttingDown atomic.Bool
 
 	uid, gid       int
 	dir            *datadir.Dir
 	cert           *certificate
+	firstStart     bool // this process has used the join token
 	address        *address
 	networkMode    string
 	supervisorArgv []string
@@ -89,8 +93,8 @@ type Agent struct {
 	https          *telemetry.HTTPS
 }
 
-// Run builds the agent's parts and serves until ctx ends or a part fails. Pods, their supervisors and the guard keep running afterwards.
-// Call it only once.
+// Run builds the agent's parts and serves until ctx ends or a part fails. Pods, their supervisors and the guard keep running afterwards,
+// unless the machine shuts down. Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
 	// The order matters: each function may use only the components that earlier functions have built.
@@ -148,6 +152,7 @@ func (a *Agent) lockDataDir(context.Context) (err error) {
 
 func (a *Agent) joinCluster(ctx context.Context) (err error) {
 	a.cert, err = openCertificate(ctx, &a.cfg, a.dir.Path())
+	a.firstStart = a.cert != nil && a.cert.requests > 0
 	return err
 }
 
@@ -275,14 +280,23 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	return err
 }
 
-// serve runs all parts until ctx ends or one of them fails, and waits for them to return.
-func (a *Agent) serve(ctx context.Context) error {
+// serve runs all parts until stop ends or one of them fails, and waits for them to return.
+func (a *Agent) serve(stop context.Context) error {
 	if err := a.dir.WriteAddresses(a.advertised()); err != nil {
 		return err
 	}
 	a.log.Info("agent is running", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
 		"fence", a.runtimeInfo.Fence, "images", a.images.mode, "note", a.runtimeInfo.Note)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stop)) // a shutdown of the node needs all parts
+	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		if wake.Wait(ctx, stop.Done()) {
+			a.shutDownNode(ctx)
+		}
+		cancel()
+		return nil
+	})
 	start := func(parts ...func(context.Context) error) {
 		for _, run := range parts {
 			g.Go(func() error { return run(ctx) })
@@ -301,9 +315,9 @@ func (a *Agent) serve(ctx context.Context) error {
 	start(a.probing.Run, a.runner.Run, a.usage.Run, a.session.Run, a.gossip.Run)
 	if a.podNet != nil {
 		start(a.podNet.Run)
+		g.Go(func() error { return a.podNet.RunSelfTest(ctx, func() { wake.Notify(a.infoChanged) }) })
 	}
-	start(a.https.Run)
-	g.Go(func() error { return telemetry.NotifySystemd(ctx, &a.health, a.log) })
+	start(a.https.Run, a.notifySystemd)
 	g.Go(func() error { return a.cert.rotate(ctx, a.dialer.dial) })
 	return g.Wait()
 }

@@ -58,6 +58,9 @@ type Config struct {
 	ProbeCPUWarning int
 	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in memory only.
 	ProbeHistoryMiB int
+	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If it is zero, the agent leaves the pods
+	// running, as it does at any other stop.
+	ShutdownGracePeriod time.Duration
 	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor.
 	Program string
 	// OpenMetrics, if true, lets clients read the metrics and health endpoints without authentication.
@@ -94,7 +97,9 @@ func New(cfg Config) (*Agent, error) {
 			return nil, fmt.Errorf("join: %q, must be HOST:PORT of a coordinator's API", to)
 		}
 	}
-	return &Agent{cfg: cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1)}, nil
+	return &Agent{
+		cfg: cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1), joined: make(chan struct{}, 1),
+	}, nil
 }
 
 // lookupUser resolves the --run-as setting. It returns -1, -1 if containers run as the agent's own user.

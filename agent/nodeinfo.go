@@ -34,6 +34,9 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
 		info.CannotStart, info.ServiceProxy = a.disk.Problem(), *a.services.status.Load()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
+		if info.ShuttingDown = a.shuttingDown.Load(); a.podNet != nil {
+			info.NetworkUnavailable = a.podNet.Unavailable()
+		}
 		if number := a.guard.Info().Node; number != 0 {
 			info.PodNet, info.MaxPods = fmt.Sprintf("127.77.%d.0", number), network.MaxLoopbackPods
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 func (a *Agent) buildSession(context.Context) error {
@@ -58,6 +59,7 @@ func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientCon
 func (a *Agent) welcomed(w session.Welcome) {
 	a.dialer.unconfirmed.Store(false)
 	a.gossip.welcomed(w)
+	wake.Notify(a.joined)
 }
 
 // checkSession is a health check that fails while the agent has no session.

@@ -81,5 +81,9 @@ join: ["10.0.0.1:7700"]
 # container runtimes of the node; only process is supported
 #runtime: ["process"]
 
+# longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to
+# systemd
+#shutdown-grace-period: 1m0s
+
 # join token from "muster token create"; needed only for the first start
 #token: ""

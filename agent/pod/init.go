@@ -133,7 +133,7 @@ func (m *Machine) stopSidecar(now time.Time, w *Desired, plan *Plan) *container 
 		if c == nil || c.role == regular || !c.running() {
 			continue
 		}
-		if w.Stop && !w.Pod.Deleting() {
+		if w.stopping() && !w.Pod.Deleting() {
 			c.MustRestart = c.Instance.ID
 		}
 		m.stop(now, w, sc, c, 0, max(grace(w, sc, 0)-now.Sub(m.stopSince), MinGrace), "Stopping container "+sc.Name, plan)

@@ -682,15 +682,13 @@ func (m *Machine) stop(
 	m.act(plan, Action{Kind: StopContainer, Container: sc.Name, ID: c.Instance.ID, Grace: g, PreStop: hook, Why: why})
 }
 
-// planStop terminates a pod that is deleted or must leave the node (section 10 of docs/probes.md).
+// planStop terminates a pod that is deleted or must leave the node, or whose node shuts down (section 10 of docs/probes.md).
 func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
 		m.stopSince, m.changed = now, true
 	}
 	if !s.Exists {
-		if m.Idle() {
-			m.stopped = true
-		}
+		m.stopped = m.Idle() && w.leaving()
 		return
 	}
 	if m.pending(RemoveSandbox, "") {

@@ -28,6 +28,8 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 		reason, cause = ReasonUnknown, "The node was restarted, or has lost the pod's state"
 	case w.Stop:
 		kind, reason, cause = spec.EventNormal, ReasonEvicted, "The pod had to leave its node"
+	case w.stopping():
+		kind, reason, cause = spec.EventNormal, ReasonTerminated, "Pod was terminated in response to imminent node shutdown"
 	default:
 		return
 	}

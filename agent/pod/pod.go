@@ -23,9 +23,21 @@ type Desired struct {
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
+	Shutdown Shutdown
 }
 
-func (w *Desired) stopping() bool { return w.Stop || w.Pod.Deleting() }
+// Shutdown is the stage of the node's shutdown. It is the zero value during normal operation.
+type Shutdown struct {
+	// Unready makes the pod's Ready condition false.
+	Unready bool
+	// MaxGrace, if positive, stops the pod and limits its grace period. The pod starts again when a new Machine resumes from the Checkpoint.
+	MaxGrace time.Duration
+}
+
+// leaving reports whether the pod must stop permanently.
+func (w *Desired) leaving() bool { return w.Stop || w.Pod.Deleting() }
+
+func (w *Desired) stopping() bool { return w.leaving() || w.Shutdown.MaxGrace > 0 }
 
 // Observed is the state of a pod as reported by the runtime.
 type Observed struct {
@@ -72,6 +84,10 @@ const (
 	ReasonEvicted = "Evicted"
 	// ReasonRestartHeld is the event reason for a deferred restart.
 	ReasonRestartHeld = "RestartHeld"
+	// ReasonNodeShutdown means that the pod is not ready because its node shuts down.
+	ReasonNodeShutdown = "NodeShutdown"
+	// ReasonTerminated means that a shutdown of the node has ended a pod with restartPolicy Never. The kubelet uses the same reason.
+	ReasonTerminated = "Terminated"
 	// ReasonUnknown means that the instance has disappeared, for example in a reboot.
 	ReasonUnknown = "ContainerStatusUnknown"
 )

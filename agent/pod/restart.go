@@ -82,5 +82,5 @@ func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration
 	case probe != nil && probe.TerminationGrace != nil:
 		g = *probe.TerminationGrace
 	}
-	return max(g, MinGrace)
+	return max(min(g, cmp.Or(w.Shutdown.MaxGrace, g)), MinGrace)
 }

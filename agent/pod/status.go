@@ -98,10 +98,10 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 		return m.status.Phase
 	}
 	if w.stopping() {
-		switch {
-		case m.stopped && m.evictedMessage != "" && m.cannotRerun(w):
+		switch ended := m.stopped || !w.leaving() && !s.Exists && m.Idle(); {
+		case ended && m.evictedMessage != "" && m.cannotRerun(w):
 			return spec.PhaseFailed
-		case m.stopped && (w.Pod.Deleting() || m.cannotRerun(w)):
+		case ended && (w.Pod.Deleting() || m.cannotRerun(w)):
 			if m.allExitedZero() {
 				return spec.PhaseSucceeded
 			}
@@ -192,6 +192,9 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 		if blocked := m.unmetGates(w); len(blocked) > 0 {
 			status, reason, message = spec.ConditionFalse, "ReadinessGatesNotReady", strings.Join(blocked, ", ")
 		}
+	}
+	if w.Shutdown.Unready && !st.Phase.Final() {
+		status, reason, message = spec.ConditionFalse, ReasonNodeShutdown, "the node is shutting down"
 	}
 	set(spec.ConditionReady, status, reason, message)
 

@@ -57,6 +57,7 @@ type Runner struct {
 	// releasedAt is when the Runner last allowed a deferred restart on its own, because no coordinator was connected. The key is
 	// the Deployment's UID.
 	releasedAt map[string]time.Time
+	shutdown   pod.Shutdown
 }
 
 // podEntry is the Runner's state for one pod at one epoch. It is guarded by Runner.mu.
@@ -370,7 +371,7 @@ func (r *Runner) blocked(pe *podEntry) bool {
 
 func (pe *podEntry) desired(r *Runner) pod.Desired {
 	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.desired(),
-		RunImages: r.runsImages(), Failover: pe.failover}
+		RunImages: r.runsImages(), Failover: pe.failover, Shutdown: r.shutdown}
 }
 
 // syncLocked runs the pod's state machine once and starts the actions of the resulting plan.

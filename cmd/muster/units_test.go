@@ -161,6 +161,16 @@ func TestDamagedStorePreventsRestartBySystemd(t *testing.T) {
 	}
 }
 
+// systemd stops units in the reverse order of their start.
+func TestAgentStopsBeforeNetworkAndCoordinator(t *testing.T) {
+	after := strings.Fields(strings.Join(unit(t, "agent")["Unit.After"], " "))
+	for _, want := range []string{"network.target", "remote-fs.target", filepath.Base(unitPath("coordinator"))} {
+		if !slices.Contains(after, want) {
+			t.Errorf("After=%v lacks %s", after, want)
+		}
+	}
+}
+
 func TestPodsOutliveTheAgentsUnit(t *testing.T) {
 	u := unit(t, "agent")
 	for name, want := range map[string]string{

@@ -40,8 +40,16 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {
 			resp.Leader = l.Owner
 		}
+		var broken []*fleet.Node
 		for _, n := range f.Nodes {
 			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
+			if n.Verdict() == spec.VerdictReady && n.Info != nil && n.Info.NetworkUnavailable != "" {
+				broken = append(broken, n)
+			}
+		}
+		if len(broken) > 0 {
+			resp.Warnings = append(resp.Warnings, fmt.Sprintf("the pod network is unavailable on %d of %d nodes; on %s, %s",
+				len(broken), len(f.Nodes), broken[0].Name, broken[0].Info.NetworkUnavailable))
 		}
 		resp.PodStates = map[string]int32{}
 		for _, p := range f.Pods {

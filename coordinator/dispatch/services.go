@@ -24,7 +24,7 @@ const drainDelay = time.Second
 // The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session when the delay ends.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
-	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {
+	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil || p.WithoutSandbox() {
 		return false
 	}
 	delay := min(drainDelay, p.Spec.TerminationGrace/4)

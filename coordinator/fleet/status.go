@@ -25,6 +25,13 @@ func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 // Phase returns the pod's phase, which does not depend on the health of its node.
 func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
 
+// WithoutSandbox reports whether the agent's last status for the current binding says that the pod has no sandbox, and so no process.
+func (p *Pod) WithoutSandbox() bool {
+	s := p.LastStatus()
+	c := s.Condition(spec.ConditionPodReadyToStart)
+	return c != nil && c.Status == spec.ConditionFalse
+}
+
 // LastStatus returns the status that the agent reported for the current binding, or a Pending status if there is none.
 // It ignores the health of the pod's node.
 func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }

@@ -63,6 +63,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 		Lacks: missingFeatures(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
 		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, NoSpaceFor: n.Info.NoSpaceFor,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
+		NetworkUnavailable: n.Info.NetworkUnavailable != "", ShuttingDown: n.Info.ShuttingDown,
 		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundPods(pods, nil),
 	}
 	if n.User != nil {

@@ -14,6 +14,8 @@ const (
 	stopMove   = "move"
 	stopTaint  = "taint"
 	stopDrain  = "drain"
+	// stopShutdown is the reason for moving a pod whose node shuts down.
+	stopShutdown = "shutdown"
 	// stopStuck is the reason for stopping a pod that cannot start on its node.
 	stopStuck = "cannot-start"
 )

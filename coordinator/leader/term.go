@@ -167,6 +167,7 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 		}
 	}
 	t.evictStuck(nodes, perNode)
+	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
 	t.due = min(t.due, t.reconcileDeployments(now, v))
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))

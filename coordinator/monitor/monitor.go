@@ -27,6 +27,7 @@ const (
 var help = telemetry.Help{
 	"muster_nodes":                         "Nodes by verdict.",
 	"muster_node_status":                   "Always 1. The labels contain the node's current verdict.",
+	"muster_node_network_unavailable":      "1 if the pod network does not work on the node, for example because of a firewall.",
 	"muster_node_disk_pressure":            "1 if the node can't start pods because its data directory is full or not writable.",
 	"muster_node_allocatable":              "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
 	"muster_node_requested":                "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
@@ -73,6 +74,7 @@ func reportNodes(report telemetry.Report, nodes []fleet.Node) {
 		counts[verdict]++
 		report("muster_node_status", 1, "node", n.Name, "verdict", string(verdict))
 		report("muster_node_disk_pressure", telemetry.Bool(n.Info != nil && n.Info.CannotStart != ""), "node", n.Name)
+		report("muster_node_network_unavailable", telemetry.Bool(n.Info != nil && n.Info.NetworkUnavailable != ""), "node", n.Name)
 	}
 	for verdict, n := range counts {
 		report("muster_nodes", n, "verdict", string(verdict))

@@ -84,12 +84,16 @@ func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:
 		return notReady
+	case n.ShuttingDown:
+		return shuttingDown
 	case n.CannotStart != "":
 		return cannotStart
 	case n.Cordoned && !tolerates(p.Tolerations, &spec.TaintUnschedulable):
 		return cordoned
 	case n.LacksNetwork && !p.HostNetwork:
 		return noNetwork
+	case n.NetworkUnavailable && !p.HostNetwork:
+		return networkUnavailable
 	case p.Needs&n.Lacks != 0:
 		return missing[bits.TrailingZeros8(uint8(p.Needs&n.Lacks))]
 	case n.noSpaceFor(p) != "":

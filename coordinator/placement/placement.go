@@ -64,6 +64,10 @@ type Node struct {
 	HostPaths []string
 	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
 	LacksNetwork bool
+	// NetworkUnavailable is true if the pod network does not work on the node.
+	NetworkUnavailable bool
+	// ShuttingDown is true if the machine is shutting down.
+	ShuttingDown bool
 	// SharesNetwork is true if pods use the node's network namespace, so host ports cannot be forwarded to them.
 	SharesNetwork bool
 	Allocatable   spec.ResourceList

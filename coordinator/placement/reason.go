@@ -14,9 +14,11 @@ type reason int
 const (
 	fits reason = iota
 	notReady
+	shuttingDown
 	cannotStart
 	cordoned
 	noNetwork
+	networkUnavailable
 	noImages
 	noMounts
 	notRoot
@@ -43,6 +45,8 @@ const (
 
 var texts = [reasons]string{
 	notReady:             "not ready",
+	shuttingDown:         "shutting down",
+	networkUnavailable:   "whose pod network is unavailable",
 	cordoned:             "cordoned",
 	excluded:             "that the pod is leaving",
 	noNetwork:            "without a pod CIDR yet",

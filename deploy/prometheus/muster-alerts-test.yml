@@ -6,6 +6,7 @@ tests:
     interval: 1m
     input_series: # healthy for 20 minutes, then faulty
       - {series: muster_store_size_bytes, values: 70x20 90x20}
+      - {series: muster_node_network_unavailable, values: 0x25 1x15}
       - {series: muster_store_quota_bytes, values: 100x41}
       - {series: muster_ca_not_after_timestamp_seconds, values: 300000000x20 10000000x20}
       - {series: 'muster_prober_lag_seconds_bucket{le="0.25"}', values: 0+60x20 1200x20}
@@ -24,6 +25,7 @@ tests:
         eval_time: 40m
         exp_samples:
           - {labels: '{alertname="MusterStoreAlmostFull"}', value: 1}
+          - {labels: '{alertname="MusterNodeNetworkUnavailable"}', value: 1}
           - {labels: '{alertname="MusterCAExpiring"}', value: 1}
           - {labels: '{alertname="MusterProbesLate"}', value: 1}
           - {labels: '{alertname="MusterAgentsNotDiscovered"}', value: 1}

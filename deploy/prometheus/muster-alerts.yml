@@ -124,6 +124,16 @@ groups:
           description: "Node {{ $labels.node }} is not ready, but its pods stay because it is not confirmed lost."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenotready
 
+      - alert: MusterNodeNetworkUnavailable
+        expr: muster_node_network_unavailable == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The pod network does not work on a node.
+          description: "Pods on node {{ $labels.node }} can't reach other pods or DNS, and the node gets no new pods."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenetworkunavailable
+
       - alert: MusterNodeDiskPressure
         expr: muster_node_disk_pressure == 1
         for: 1m

@@ -428,7 +428,7 @@ func (c *Cluster) Pod(name string) Pod {
 	return p
 }
 
-// ReadyNodes returns the names of the Ready nodes.
+// ReadyNodes returns the names of the Ready nodes, except those whose pod network is unavailable.
 func (c *Cluster) ReadyNodes() []string {
 	var list struct {
 		Items []struct {
@@ -441,10 +441,11 @@ func (c *Cluster) ReadyNodes() []string {
 	}
 	var names []string
 	for _, n := range list.Items {
-		for _, cond := range n.Status.Conditions {
-			if cond.Type == "Ready" && cond.Status == "True" {
-				names = append(names, n.Metadata.Name)
-			}
+		is := func(kind string) bool {
+			return slices.ContainsFunc(n.Status.Conditions, func(c Condition) bool { return c.Type == kind && c.Status == "True" })
+		}
+		if is("Ready") && !is("NetworkUnavailable") {
+			names = append(names, n.Metadata.Name)
 		}
 	}
 	return names

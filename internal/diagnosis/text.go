@@ -127,6 +127,8 @@ func causeText(m *spec.Failover) string {
 		return "the agent of node " + m.From + " was down for longer than its grace period"
 	case "drain":
 		return "node " + m.From + " was drained"
+	case "shutdown":
+		return "node " + m.From + " was shut down"
 	case "move":
 		return "a user requested the move"
 	case "taint":

@@ -66,6 +66,12 @@ func nodeStatus(n *musterv1.Node) string {
 	if n.GetFacts().GetCannotStart() != "" {
 		text += ",DiskPressure"
 	}
+	if n.GetFacts().GetNetworkUnavailable() != "" {
+		text += ",NetworkUnavailable"
+	}
+	if n.GetFacts().GetShuttingDown() {
+		text += ",Shutdown"
+	}
 	return text
 }
 

@@ -130,9 +130,15 @@ func (n *NodeState) conditions() []spec.Condition {
 	if n.Status.Verdict == spec.VerdictReady {
 		all[0].Status = spec.ConditionTrue
 	}
+	if n.Info.ShuttingDown {
+		all[0].Status, all[0].Message = spec.ConditionFalse, "node is shutting down"
+	}
 	if n.Info.CannotStart != "" {
 		message := "The node can't start pods: " + n.Info.CannotStart
 		all = append(all, spec.Condition{Type: "DiskPressure", Status: spec.ConditionTrue, Reason: "CannotStartPods", Message: message})
+	}
+	if why := n.Info.NetworkUnavailable; why != "" {
+		all = append(all, spec.Condition{Type: "NetworkUnavailable", Status: spec.ConditionTrue, Reason: "NetworkNotReady", Message: why})
 	}
 	return all
 }

@@ -45,6 +45,10 @@ type NodeInfo struct {
 	HostPathAllow []string
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
+	// NetworkUnavailable is the reason why pods on the node have no working pod network. It is normally empty.
+	NetworkUnavailable string
+	// ShuttingDown is true from the start of the machine's shutdown until its next agent connects.
+	ShuttingDown bool
 	// PodNet is the loopback /24 subnet from which the node's pods get their addresses, such as 127.77.3.0. It is empty if pods
 	// use the node's address.
 	PodNet string
@@ -152,7 +156,7 @@ const (
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason appears in events. It is drain, delete, move, taint or cannot-start.
+	// Reason appears in events. It is drain, delete, move, taint, shutdown or cannot-start.
 	Reason string
 }
 
@@ -214,7 +218,7 @@ type NodeLease struct {
 // Failover records the move of a pod to another node.
 type Failover struct {
 	ID string
-	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), drain, move or taint.
+	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), drain, move, taint or shutdown.
 	Cause    string
 	Class    FailoverClass
 	Pod      ObjectName

@@ -2,8 +2,10 @@ package telemetry
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"os"
+	"os/exec"
 	"strings"
 	"time"
 
@@ -14,6 +16,13 @@ import (
 const (
 	statusInterval    = 30 * time.Second
 	unhealthyInterval = time.Second
+)
+
+const (
+	// exitTime is the time that a server gets to exit. It equals TimeoutStopSec of the units.
+	exitTime = 20 * time.Second
+	// systemctlTimeout limits a query to systemd. It must be shorter than exitTime.
+	systemctlTimeout = 10 * time.Second
 )
 
 // NotifySystemd reports readiness to systemd. It then shows the results of h's checks in "systemctl status" until ctx is
@@ -37,9 +46,32 @@ func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 // NotifySystemdWaiting reports to systemd that the server has started and is waiting, for example as a standby coordinator. This
 // prevents the unit's start timeout from expiring.
 func NotifySystemdWaiting(what string, log *slog.Logger) {
-	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=waiting "+what); err != nil {
+	notify(daemon.SdNotifyReady+"\nSTATUS=waiting "+what, log)
+}
+
+// ExtendSystemdStop asks systemd to wait d for the server's work, and then exitTime for its exit.
+func ExtendSystemdStop(d time.Duration, work string, log *slog.Logger) {
+	notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=%s", (d+exitTime).Microseconds(), work), log)
+}
+
+func notify(state string, log *slog.Logger) {
+	if _, err := daemon.SdNotify(false, state); err != nil {
 		log.Warn("systemd not notified", "err", err)
 	}
+}
+
+// SystemStopping reports whether this process is a service of systemd, and the machine is shutting down.
+func SystemStopping(ctx context.Context, log *slog.Logger) bool {
+	if os.Getenv("NOTIFY_SOCKET") == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, systemctlTimeout)
+	defer cancel()
+	state, err := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // fails in every state except "running"
+	if len(state) == 0 {
+		log.Warn("cannot ask systemd whether the machine shuts down", "err", err)
+	}
+	return string(state) == "stopping\n"
 }
 
 // reportStatus sends READY=1 to systemd, and then the results of h's checks whenever they change.

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# mkfs.ext4 for a small disk, nft to list rules, redis for the shop example, Node as a server for probes, Prometheus for the alert rules,
+# mkfs.ext4 for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
+# Prometheus for the alert rules,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
@@ -10,6 +11,7 @@ need gcc "gcc libc6-dev"
 need git git
 need nft nftables
 need mkfs.ext4 e2fsprogs
+need iptables-legacy iptables
 need setpriv util-linux
 need systemd-analyze systemd
 need busybox busybox-static

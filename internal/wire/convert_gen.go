@@ -401,6 +401,8 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInf
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
 		specNodeInfo.CannotStart = (*source).CannotStart
+		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
+		specNodeInfo.ShuttingDown = (*source).ShuttingDown
 		specNodeInfo.PodNet = (*source).PodNet
 		specNodeInfo.Network = (*source).Network
 		specNodeInfo.ServiceProxy = (*source).ServiceProxy
@@ -1722,6 +1724,8 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 		}
 		musterv1NodeFacts.NoSpaceFor = (*source).NoSpaceFor
 		musterv1NodeFacts.ServiceProxy = (*source).ServiceProxy
+		musterv1NodeFacts.NetworkUnavailable = (*source).NetworkUnavailable
+		musterv1NodeFacts.ShuttingDown = (*source).ShuttingDown
 		pMusterv1NodeFacts = &musterv1NodeFacts
 	}
 	return pMusterv1NodeFacts

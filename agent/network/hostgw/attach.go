@@ -222,14 +222,14 @@ func (k *kernel) remove(name string) error {
 	return fmt.Errorf("delete link %s: %w", name, err)
 }
 
-// clean removes an agent's nftables table, routes and links.
+// clean removes an agent's nftables table, iptables rules, routes and links.
 func (k *kernel) clean(n names) error {
 	s, err := k.observe(n)
 	if err != nil {
 		return err
 	}
 	w := &desired{names: n}
-	failed := k.rules.remove(n.table)
+	failed := errors.Join(k.rules.remove(n.table), k.syncForwardRules(n.bridge, netip.Prefix{}))
 	for _, r := range s.routes {
 		if r.ours {
 			failed = errors.Join(failed, k.apply(w, step{do: deleteRoute, net: r.net, via: r.via, link: r.link}))

@@ -5,6 +5,8 @@
 // [Network.Run] is a reconcile loop, triggered by netlink events (watch.go) and a timer. It reads the kernel's state (kernel.go),
 // computes the necessary steps with a pure function (plan.go), and applies them. [Network.Attach] connects a pod (attach.go).
 //
+// [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to iptables for Docker (iptables.go).
+//
 // The names of all kernel objects are derived from the agent's ID, so those of other programs are never modified. Pod addresses
 // come from agent/network, and pod CIDRs from the coordinator.
 package hostgw
@@ -87,6 +89,7 @@ type Network struct {
 	addresses Addresses
 	log       *slog.Logger
 	wake      chan struct{}
+	newCIDR   chan struct{} // wakes RunSelfTest
 	changes   *changeTracker
 	now       func() time.Time
 
@@ -95,6 +98,9 @@ type Network struct {
 	state    state
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
+	// tested is true after the first self-test. testFailure is the message of the last one, or empty if it passed.
+	tested      bool
+	testFailure string
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel
@@ -105,6 +111,8 @@ type Network struct {
 	ports             []portMapping // host ports at the last reconcile
 	stale             bool          // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
+	planProblems      string // the problems that the last plan found
+	rulesErr          error  // the result of the last write of the nftables table
 }
 
 // state is the content of the file at Config.Path. Its maps and slices are replaced, never modified.
@@ -142,7 +150,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	}
 	n := &Network{
 		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(),
-		now: time.Now, self: cfg.Address, unclaimed: map[string]time.Time{}, stale: true,
+		now: time.Now, self: cfg.Address, unclaimed: map[string]time.Time{}, stale: true, newCIDR: make(chan struct{}, 1),
 	}
 	var err error
 	if n.state, err = load(cfg.Path); err != nil {
@@ -253,6 +261,7 @@ func (n *Network) replace(c Cluster) error {
 	s := state{Cluster: c, Ports: n.state.Ports}
 	switch {
 	case c.Own != n.state.Cluster.Own:
+		wake.Notify(n.newCIDR)
 		return n.storeLocked(s) // save the pod CIDR before any address is allocated from it
 	case !reflect.DeepEqual(n.state.Cluster, c):
 		// Let Run save the state later. Saving here would write the file once per joining node, and thousands of nodes may join together.
@@ -421,6 +430,7 @@ func (n *Network) reconcileLocked() error {
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
 		n.reportProblems(strings.Join(problems, "; "))
+		n.rulesErr = nil
 		if len(steps) == 0 {
 			return nil
 		}
@@ -430,6 +440,8 @@ func (n *Network) reconcileLocked() error {
 			err := n.kernel.apply(w, st)
 			if st.do == deleteFlows {
 				err = n.flowsDeleted(err)
+			} else if st.do == setRules {
+				n.rulesErr = err
 			}
 			if err != nil {
 				failed = errors.Join(failed, fmt.Errorf("%s: %w", st, err))
@@ -468,7 +480,7 @@ func (n *Network) trackUnclaimed(s *observed) {
 		if !ok || !strings.HasPrefix(l.name, n.names.podLinkPrefix) {
 			continue
 		}
-		if n.links[l.name] = a; podIPs[a.uid] == a.ip {
+		if n.links[l.name] = a; podIPs[a.uid] == a.ip || a.uid == selfTestUID {
 			continue
 		}
 		since, ok := n.unclaimed[l.name]
@@ -481,9 +493,12 @@ func (n *Network) trackUnclaimed(s *observed) {
 	n.unclaimed = unclaimed
 }
 
-// reportProblems logs the given text and passes it to Config.Problem. It does nothing if the text is the same as in the previous call.
-func (n *Network) reportProblems(text string) {
+// reportProblems logs the given problems of a plan and the failure of the self-test, and passes them to Config.Problem. It does nothing
+// if the text is the same as in the previous call. The caller must hold kernelMu.
+func (n *Network) reportProblems(planProblems string) {
+	n.planProblems = planProblems
 	n.mu.Lock()
+	text := strings.Trim(planProblems+"; "+n.testFailure, "; ")
 	changed := n.problems != text
 	n.problems = text
 	n.mu.Unlock()
@@ -500,7 +515,7 @@ func (n *Network) reportProblems(text string) {
 	}
 }
 
-// Err returns network.ErrNoNetwork if the node has no pod CIDR. Otherwise it returns the problems that the last reconcile found, or nil.
+// Err returns network.ErrNoNetwork if the node has no pod CIDR. Otherwise it returns the current problems, or nil.
 func (n *Network) Err() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -52,7 +52,7 @@ func (r *tableClient) read(name string) (t *table, err error) {
 		t, err = readTable(c, name)
 		return err
 	})
-	if errors.Is(err, unix.ENOENT) {
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) { // EOPNOTSUPP: the kernel has no nftables for IPv4
 		return nil, nil
 	}
 	return t, err

@@ -20,6 +20,10 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	if f.GetCannotStart() != "" {
 		d.line(0, diskPressure, "can't start pods: "+f.GetCannotStart())
 	}
+	d.optional(0, "NetworkUnavailable", f.GetNetworkUnavailable())
+	if f.GetShuttingDown() {
+		d.line(0, "Shutdown", "node is shutting down")
+	}
 	d.line(0, "Unschedulable", fmt.Sprint(n.GetUnschedulable()))
 	d.line(0, "Taints", taintTexts(n.GetTaints())...)
 	session := "down"

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -68,6 +69,7 @@ type agentFlags struct {
 	podPIDs                  int64
 	probeCPUWarning          int
 	probeHistoryMiB          int
+	shutdownGrace            time.Duration
 }
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
@@ -97,6 +99,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.network, "network", "",
 		"pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
 			"(default: host-gw if the agent runs as root on a non-loopback address)")
+	f.DurationVar(&s.shutdownGrace, "shutdown-grace-period", time.Minute,
+		"longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to systemd")
 	config.Secret(f, "token")
 }
 
@@ -111,6 +115,8 @@ func (s *agentFlags) checkAgent() error {
 		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", s.probeCPUWarning, agent.MaxProbeCPUWarningPercent)
 	case s.probeHistoryMiB != 0 && (s.probeHistoryMiB < agent.MinProbeHistoryMiB || s.probeHistoryMiB > agent.MaxProbeHistoryMiB):
 		return cli.Usagef("--probe-history-mib %d: must be 0 or %d to %d", s.probeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
+	case s.shutdownGrace < 0 || s.shutdownGrace > 20*time.Minute: // systemd forces a shutdown after 30 minutes
+		return cli.Usagef("--shutdown-grace-period %v: must be 0 to 20m", s.shutdownGrace)
 	case len(s.join) == 0:
 		return cli.Usagef("--join is required: a coordinator's API address, HOST:PORT")
 	case s.network != "" && s.network != "host-gw" && s.network != "none":
@@ -149,7 +155,8 @@ func AgentCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "agent --data-dir DIR --node NAME --join HOST:PORT[,…]", Args: cobra.NoArgs, Short: "Run the agent of a node",
 		Long: `Run the agent, which runs and probes the pods of a node, in the foreground.
-Pods keep running when the agent stops. The agent adopts them when it restarts with the same data directory.`,
+Pods keep running when the agent stops. The agent adopts them when it restarts with the same data directory.
+If systemd stops the agent because the machine shuts down, the agent stops its pods first.`,
 		Example: `  # Join a cluster; later starts need no token
   muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700 --token TOKEN`,
 	}
@@ -175,7 +182,7 @@ Pods keep running when the agent stops. The agent adopts them when it restarts w
 			RegistryConfig: s.images.registryConfig, RegistryAuth: s.images.registryAuth,
 			Network: s.network, Labels: labels, RunAs: s.runAs, AllowPrivilegedPods: s.allowPrivilegedPods, HostPathAllow: s.hostPathAllow,
 			PodPIDs: s.podPIDs, TimerSlack: slack, ProbeCPUWarning: s.probeCPUWarning, ProbeHistoryMiB: s.probeHistoryMiB,
-			Program: program, OpenMetrics: s.metricsAuth == "none", Log: log,
+			Program: program, OpenMetrics: s.metricsAuth == "none", ShutdownGracePeriod: s.shutdownGrace, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

@@ -317,7 +317,12 @@ type NodeFacts struct {
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
 	// The value is "ready" if the virtual addresses and node ports of Services work on the node. Otherwise it explains
 	// why they do not work. Older agents leave it empty.
-	ServiceProxy  string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
+	ServiceProxy string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
+	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
+	// with hostNetwork. Running pods are not moved.
+	NetworkUnavailable string `protobuf:"bytes,75,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
+	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its next agent connects.
+	ShuttingDown  bool `protobuf:"varint,76,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -525,6 +530,20 @@ func (x *NodeFacts) GetServiceProxy() string {
 		return x.ServiceProxy
 	}
 	return ""
+}
+
+func (x *NodeFacts) GetNetworkUnavailable() string {
+	if x != nil {
+		return x.NetworkUnavailable
+	}
+	return ""
+}
+
+func (x *NodeFacts) GetShuttingDown() bool {
+	if x != nil {
+		return x.ShuttingDown
+	}
+	return false
 }
 
 // NodeImage is an image that is stored on a node.
@@ -1371,7 +1390,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x82\a\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd8\a\n" +
 	"\tNodeFacts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1399,7 +1418,9 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\rstored_images\x18\x17 \x03(\v2\x14.muster.v1.NodeImageR\fstoredImages\x12 \n" +
 	"\fno_space_for\x18\x18 \x03(\tR\n" +
 	"noSpaceFor\x12#\n" +
-	"\rservice_proxy\x18\x1e \x01(\tR\fserviceProxy\x1a9\n" +
+	"\rservice_proxy\x18\x1e \x01(\tR\fserviceProxy\x12/\n" +
+	"\x13network_unavailable\x18K \x01(\tR\x12networkUnavailable\x12#\n" +
+	"\rshutting_down\x18L \x01(\bR\fshuttingDown\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +

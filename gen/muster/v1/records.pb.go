@@ -119,7 +119,7 @@ type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Why the pod must stop, such as "delete", "drain", "move", "taint" or "cannot-start".
+	// Why the pod must stop, such as "delete", "drain", "move", "taint", "shutdown" or "cannot-start".
 	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -440,7 +440,7 @@ type Failover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The failover's unique ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The node verdict or action that triggered the move, such as "Lost", "AgentDown", "drain", "move" or "taint".
+	// The node verdict or action that triggered the move, such as "Lost", "AgentDown", "drain", "move", "taint" or "shutdown".
 	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
 	// The failover class of the old binding.
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`

@@ -1,0 +1,166 @@
+package hostgw
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/miekg/dns"
+	"github.com/vishvananda/netns"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// selfTestUID takes the place of a pod's UID on the links of the self-test.
+	selfTestUID = "self-test"
+	// selfTestInterval is the pause between two self-tests.
+	selfTestInterval = 5 * time.Second
+	// repairEvery is the number of self-tests after which the iptables rules are checked even though packets arrive.
+	repairEvery = 12
+	// A path fails if none of selfTestPackets arrives. They span 2 s, which is enough for a lost ARP request or a busy DNS server.
+	selfTestPackets, selfTestPause = 20, 100 * time.Millisecond
+	// untested is the result of Network.Unavailable before the first self-test.
+	untested = "the pod network has not been tested yet"
+)
+
+// Unavailable returns why pods on this node have no working network, or "" if they have one.
+func (n *Network) Unavailable() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch {
+	case !n.state.Cluster.Own.IsValid():
+		return network.ErrNoNetwork.Error()
+	case !n.tested:
+		return untested
+	case n.testFailure != "":
+		return n.problems // the problems of the plan may explain the failure
+	}
+	return ""
+}
+
+// RunSelfTest tests the pod network until ctx is done, and repairs what it can. It connects two empty network namespaces like pods,
+// with addresses that no pod gets. One sends packets through the node to the other, and to the DNS server on the gateway. Probes
+// can't replace this test: they start on the node, so they pass a firewall that drops all traffic of pods.
+//
+// RunSelfTest calls changed whenever the result of Unavailable changes.
+func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
+	var ends [2]netns.NsHandle
+	for i := range ends {
+		if err := network.InNamespace(n.kernel.ns, func() (err error) { ends[i], err = netns.New(); return err }); err != nil {
+			return fmt.Errorf("create a network namespace to test the pod network: %w", err)
+		}
+		defer ends[i].Close() // the kernel then deletes the link
+	}
+	for round, last := 0, untested; ctx.Err() == nil; round++ {
+		if own := n.desired().cluster.Own; own.IsValid() {
+			failure := ""
+			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own) != "" {
+				failure = n.repairAndTest(ctx, ends, own)
+			}
+			if failure != "" && (last == "" || last == untested) { // confirm it: the network may just have been changing
+				failure = n.repairAndTest(ctx, ends, own)
+			}
+			if ctx.Err() != nil {
+				break
+			}
+			if n.recordSelfTest(failure); n.Unavailable() != last {
+				last = n.Unavailable()
+				changed()
+			}
+		}
+		wake.WaitAtMost(ctx, n.newCIDR, selfTestInterval)
+	}
+	return nil
+}
+
+func (n *Network) recordSelfTest(failure string) {
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
+	n.mu.Lock()
+	n.tested, n.testFailure = true, failure
+	n.mu.Unlock()
+	n.reportProblems(n.planProblems)
+}
+
+// repairAndTest connects the two ends, updates the iptables rules and sends the test packets. It returns a message for the user if
+// that fails.
+func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
+	var err error
+	for i, ns := range ends {
+		ref := container.PodRef{UID: selfTestUID, Epoch: int64(i)}
+		err = cmp.Or(err, n.Attach(ctx, ref, fmt.Sprint("/proc/self/fd/", int(ns)), selfTestAddress(own, i).String()))
+	}
+	n.kernelMu.Lock()
+	w := n.desired()
+	cluster := cmp.Or(w.cluster.All, w.cluster.Own)
+	if err := n.kernel.syncForwardRules(w.bridge, cluster); err != nil {
+		n.log.Warn("cannot add the pod network to iptables", "err", err)
+	}
+	err = cmp.Or(n.rulesErr, err)
+	n.kernelMu.Unlock()
+	if err != nil {
+		return "the pod network can't be set up (--network none runs pods without it): " + err.Error()
+	}
+	blocked := blockedPath(ctx, ends, own)
+	if blocked == "" {
+		return ""
+	}
+	return fmt.Sprintf(`%s, probably because of a firewall. For ufw, run "ufw route allow from %[2]s; ufw route allow to %[2]s; `+
+		`ufw allow from %[2]s to any port 53". For firewalld, run "firewall-cmd --permanent --zone=trusted --add-source=%[2]s `+
+		`--add-source=%s; firewall-cmd --reload". For others, see "Firewalls" in docs/operations.md`, blocked, cluster, n.segment(w.self))
+}
+
+// segment returns the network in which the node has the address self.
+func (n *Network) segment(self netip.Addr) netip.Prefix {
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
+	segment := netip.PrefixFrom(self, 32)
+	if s, err := n.kernel.observe(n.names); err == nil {
+		at, _ := s.overlap(segment, "")
+		return cmp.Or(at.net, segment)
+	}
+	return segment
+}
+
+// selfTestAddress returns the address of end 0 or 1. Both lie above the addresses of pods.
+func selfTestAddress(own netip.Prefix, end int) netip.Addr {
+	b := own.Addr().As4()
+	b[3] = byte(network.MaxPods + 2 + end)
+	return netip.AddrFrom4(b)
+}
+
+// blockedPath describes the first path on which no packet arrives. It returns "" if all paths work. Each call uses new ports, because
+// a new firewall lets established flows pass.
+func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
+	var conns [2]*net.UDPConn
+	for i, ns := range ends {
+		if err := network.InNamespace(ns, func() (err error) { conns[i], err = net.ListenUDP("udp4", nil); return err }); err != nil {
+			return "the test packets can't be sent (" + err.Error() + ")"
+		}
+		defer conns[i].Close()
+	}
+	query, _ := new(dns.Msg).SetQuestion("cluster.local.", dns.TypeSOA).Pack() // the name is valid
+	arrives := func(to netip.AddrPort, at *net.UDPConn) bool {
+		for i := 0; i < selfTestPackets && ctx.Err() == nil; i++ {
+			_, _ = conns[0].WriteToUDPAddrPort(query, to) // a failure counts as a lost packet
+			_ = at.SetReadDeadline(time.Now().Add(selfTestPause))
+			if _, err := at.Read(make([]byte, 1)); err == nil {
+				return true
+			}
+		}
+		return false
+	}
+	switch {
+	case !arrives(netip.AddrPortFrom(selfTestAddress(own, 1), conns[1].LocalAddr().(*net.UDPAddr).AddrPort().Port()), conns[1]):
+		return "the node does not forward the packets of pods"
+	case !arrives(netip.AddrPortFrom(gatewayOf(own), 53), conns[0]):
+		return "pods get no response from the node's DNS server at " + gatewayOf(own).String()
+	}
+	return ""
+}

@@ -1,0 +1,70 @@
+package runner
+
+import (
+	"context"
+	"time"
+
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// reportTimeout limits each wait for the coordinator to acknowledge the pods' statuses during a shutdown.
+	reportTimeout = 2 * time.Second
+	// drainDelay is the time in which all nodes stop sending new connections to a pod that is no longer ready.
+	drainDelay = time.Second
+	// moveDelay is the time in which the coordinator asks for the final stop of the pods that it can move.
+	moveDelay = 2 * time.Second
+	// removeTimeout is the time after the grace period in which sidecars must exit, and sandboxes must be removed.
+	removeTimeout = 10 * time.Second
+	// ShutdownOverhead is the longest time that Shutdown takes in addition to the grace period.
+	ShutdownOverhead = 3*reportTimeout + drainDelay + moveDelay + removeTimeout
+)
+
+// Shutdown stops all pods because the machine shuts down, and reports whether they have stopped. The pods first become unready, so
+// that they leave their Services. They then stop as for a deletion, with a grace period of at most maxGrace. No pod starts afterwards.
+//
+// The pods keep their bindings and their data, and the next agent starts them again. The coordinator can move a pod only as always: it
+// requests a stop, and the Runner confirms it. Shutdown leaves time for that, but also works without a coordinator.
+func (r *Runner) Shutdown(ctx context.Context, maxGrace time.Duration) (stopped bool) {
+	reported := func(pe *podEntry) bool { return !r.disconnectedAt.IsZero() || !pe.queued && pe.unacked == 0 }
+	if r.setShutdown(pod.Shutdown{Unready: true}) == 0 {
+		return true
+	}
+	r.awaitAll(ctx, reportTimeout, reported)
+	wake.Sleep(ctx, drainDelay)
+	r.setShutdown(pod.Shutdown{Unready: true, MaxGrace: maxGrace})
+	stopped = r.awaitAll(ctx, maxGrace+removeTimeout, func(pe *podEntry) bool { return pe.seen.Known && !pe.seen.Exists && pe.machine.Idle() })
+	r.awaitAll(ctx, reportTimeout, reported)
+	wake.Sleep(ctx, moveDelay)
+	r.awaitAll(ctx, reportTimeout, func(pe *podEntry) bool { return pe.stopped == pe.stopSaved && reported(pe) })
+	return stopped
+}
+
+// setShutdown passes a stage of the shutdown to all pods, and returns their number.
+func (r *Runner) setShutdown(s pod.Shutdown) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.shutdown = s
+	for _, pe := range r.pods {
+		r.syncLocked(pe)
+	}
+	return len(r.pods)
+}
+
+// awaitAll waits until done is true for every pod that has a spec, and reports whether that happened within the timeout.
+func (r *Runner) awaitAll(ctx context.Context, timeout time.Duration, done func(*podEntry) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for {
+		all := true
+		r.mu.Lock()
+		for _, pe := range r.pods {
+			all = all && (pe.machine == nil || done(pe))
+		}
+		r.mu.Unlock()
+		if all || !wake.Sleep(ctx, 50*time.Millisecond) {
+			return all
+		}
+	}
+}

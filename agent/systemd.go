@@ -1,0 +1,41 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// rejoinTimeout is how long an agent that has joined before waits for a session until it reports readiness to systemd. Without a limit,
+// an outage of the coordinator would block the machine's boot.
+const rejoinTimeout = 10 * time.Second
+
+// notifySystemd reports readiness once the coordinator has accepted the first session, so that the node exists.
+func (a *Agent) notifySystemd(ctx context.Context) error {
+	if a.firstStart {
+		wake.Wait(ctx, a.joined)
+	} else {
+		wake.WaitAtMost(ctx, a.joined, rejoinTimeout)
+	}
+	return telemetry.NotifySystemd(ctx, &a.health, a.log)
+}
+
+// shutDownNode stops the node's pods if the agent is being stopped because the machine shuts down. All parts must still be running. It
+// is the equivalent of the kubelet's graceful node shutdown.
+func (a *Agent) shutDownNode(ctx context.Context) {
+	grace := a.cfg.ShutdownGracePeriod
+	if grace == 0 || !telemetry.SystemStopping(ctx, a.log) {
+		return
+	}
+	telemetry.ExtendSystemdStop(grace+runner.ShutdownOverhead, "stopping pods", a.log)
+	a.log.Info("the machine shuts down: stopping all pods", "grace", grace)
+	a.shuttingDown.Store(true)
+	wake.Notify(a.infoChanged)
+	a.nodeEvent(false, "Shutdown", "The node is shutting down and stops its pods")
+	if !a.runner.Shutdown(ctx, grace) {
+		a.log.Warn("some pods have not stopped in time")
+	}
+}
