@@ -30,9 +30,14 @@ func (t *termState) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fle
 	if len(waiting) == 0 {
 		return
 	}
+	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
+		if p.Binding == nil && !p.Deleting() {
+			leaving = append(leaving, p)
+		}
+	}
 	var names []spec.ObjectName
 	var request []placement.Pod
-	for _, p := range slices.Concat(leaving, waiting) { // pods that are already leaving need room too
+	for _, p := range slices.Concat(leaving, waiting) { // pods that are already leaving or have no node get their room first
 		names, request = append(names, p.Key()), append(request, placement.PodOf(p.Pod))
 	}
 	var txns []store.Txn
