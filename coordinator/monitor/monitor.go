@@ -103,6 +103,9 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 		total, used := resources{n.Info.Allocatable.MilliCPU, n.Info.Allocatable.MemoryBytes, int64(n.Info.MaxPods)}, requested[n.Name]
 		reportEach("muster_node_allocatable", total, "node", n.Name)
 		reportEach("muster_node_requested", used, "node", n.Name)
+		if n.Info.ShuttingDown || n.Info.NetworkUnavailable != "" {
+			continue
+		}
 		if n.Verdict() == spec.VerdictReady && n.Info.CannotStart == "" && (n.User == nil || !n.User.Unschedulable) {
 			free.milliCPU += max(0, total.milliCPU-used.milliCPU)
 			free.memory += max(0, total.memory-used.memory)

@@ -80,8 +80,10 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 			why: "0/2 nodes fit: 1 can't start pods: it is read-only, 1 can't start pods: no space left",
 		},
 		"nodes that shut down or have no pod network": {
-			nodes: []Node{with(ready("a"), func(n *Node) { n.ShuttingDown = true }), with(ready("b"), func(n *Node) { n.NetworkUnavailable = true })},
-			why:   "0/2 nodes fit: 1 shutting down, 1 whose pod network is unavailable",
+			nodes: []Node{
+				with(ready("a"), func(n *Node) { n.ShuttingDown = true }), with(ready("b"), func(n *Node) { n.NetworkUnavailable = true }),
+			},
+			why: "0/2 nodes fit: 1 shutting down, 1 whose pod network is unavailable",
 		},
 		"hostNetwork needs no pod network": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.NetworkUnavailable = true })}, pod: func(p *Pod) { p.HostNetwork = true }, node: "a",

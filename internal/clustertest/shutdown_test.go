@@ -142,8 +142,9 @@ func TestOnHostsShutdownStopsPodsInOrderAndMovesThoseThatCan(t *testing.T) {
 	if p := c.Pod("stays"); p.Ready() || p.Status.Phase != "Running" {
 		t.Errorf("the pod that stays has the status %+v", p.Status)
 	}
-	if got := c.Muster("get", "pod", "once", "-o", "jsonpath={.status.phase} {.status.reason}"); strings.TrimSpace(got) != "Failed Terminated" {
-		t.Errorf("the pod with restartPolicy Never is %q", got)
+	once := c.Muster("get", "pod", "once", "-o", "jsonpath={.status.phase} {.status.reason}")
+	if strings.TrimSpace(once) != "Failed Terminated" {
+		t.Errorf("the pod with restartPolicy Never is %q", once)
 	}
 	if got := c.Muster("get", "nodes"); !strings.Contains(got, ",Shutdown") {
 		t.Errorf("the nodes are\n%s", got)

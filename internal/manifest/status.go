@@ -131,7 +131,7 @@ func (n *NodeState) conditions() []spec.Condition {
 		all[0].Status = spec.ConditionTrue
 	}
 	if n.Info.ShuttingDown {
-		all[0].Status, all[0].Message = spec.ConditionFalse, "node is shutting down"
+		all[0].Status, all[0].Reason, all[0].Message = spec.ConditionFalse, "NodeShutdown", "node is shutting down"
 	}
 	if n.Info.CannotStart != "" {
 		message := "The node can't start pods: " + n.Info.CannotStart
