@@ -82,5 +82,6 @@ func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration
 	case probe != nil && probe.TerminationGrace != nil:
 		g = *probe.TerminationGrace
 	}
-	return max(min(g, cmp.Or(w.Shutdown.MaxGrace, g)), MinGrace)
+	g = min(g, cmp.Or(w.Shutdown.MaxGrace, g))
+	return max(g, MinGrace)
 }
