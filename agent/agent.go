@@ -87,6 +87,7 @@ type Agent struct {
 	usage          *usage.Meter
 	runner         *runner.Runner
 	gossip         *gossip
+	ports          portWatch
 	dialer         *dialer
 	session        *session.Session
 	health         telemetry.Health
@@ -107,6 +108,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.findSupervisor,
 		a.startGuard,
 		a.openLease,
+		a.findPorts,
 		a.openNetwork,
 		a.openRuntime,
 		a.checkRuntime,
@@ -115,6 +117,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.buildProber,
 		a.buildRunner,
 		a.bindGossip,
+		a.announcePorts,
 		a.buildSession,
 		a.buildHTTPS,
 		a.serve,
@@ -227,7 +230,8 @@ func (a *Agent) openTelemetry(context.Context) (err error) {
 }
 
 func (a *Agent) buildRunner(context.Context) error {
-	hidden, err := a.hiddenPaths(a.dir.Path())
+	machine := &datadir.Machine{Own: a.dir.Path()}
+	hidden, err := a.hiddenPaths(machine)
 	if err != nil {
 		return err
 	}
@@ -235,14 +239,15 @@ func (a *Agent) buildRunner(context.Context) error {
 	deps := runner.Deps{
 		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, ProbeReports: a.reports, Events: a.events, Log: a.log,
 		ProbeUsage: a.probing.Usage, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.request, HTTPHook: a.attempter.HTTPHook,
-		Space: a.disk.space, CollectImages: a.collectImages,
+		Space: a.disk.space, CollectImages: a.collectImages, ReservedPorts: a.scanPorts,
 	}
 	if a.podNet != nil {
-		deps.PublishPorts = a.publishPorts
+		deps.PublishPorts, deps.AllowsProbeHost = a.publishPorts, a.podNet.AllowsProbeHost
 	}
 	a.runner, err = runner.New(runner.Config{
 		StateDir: a.path("state/pods"), Node: a.cfg.Node, HostIP: a.address.String(), Path: os.Getenv("PATH"),
 		RunAsUID: a.uid, RunAsGID: a.gid, AllowPrivileged: a.cfg.AllowPrivilegedPods, HostPathAllow: a.cfg.HostPathAllow,
+		HostPolicy: a.hostPolicy(), AllowCloudMetadata: a.cfg.AllowCloudMetadata, ServerStopped: machine.Stopped,
 		MusterDirs: hidden, RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, Limits: a.runtimeInfo.Limits,
 		PodNetwork: a.podNet != nil, HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
 		PodPIDs: a.cfg.PodPIDs, ProbeCPUWarning: a.cfg.ProbeCPUWarning, Allocatable: allocatable(),
@@ -317,7 +322,7 @@ func (a *Agent) serve(stop context.Context) error {
 		start(a.podNet.Run)
 		g.Go(func() error { return a.podNet.RunSelfTest(ctx, func() { wake.Notify(a.infoChanged) }) })
 	}
-	start(a.https.Run, a.notifySystemd)
+	start(a.https.Run, a.watchPorts, a.notifySystemd)
 	g.Go(func() error { return a.cert.rotate(ctx, a.dialer.dial) })
 	return g.Wait()
 }

@@ -49,6 +49,14 @@ type Config struct {
 	AllowPrivilegedPods bool
 	// HostPathAllow lists the directories below which any pod may mount host paths.
 	HostPathAllow []string
+	// HostPortAllow lists the ports that host ports and node ports may take from a program of the node. It never applies to muster's ports.
+	HostPortAllow []int32
+	// HostUserAllow and HostGroupAllow list the IDs that a manifest may name for a host program, in addition to those of RunAs.
+	HostUserAllow, HostGroupAllow []int64
+	// RequireImage refuses containers without an image.
+	RequireImage bool
+	// AllowCloudMetadata lets pods with their own network connect to spec.MetadataServices.
+	AllowCloudMetadata bool
 	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
 	PodPIDs int64
 	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero, pods inherit the agent's value.
@@ -91,6 +99,9 @@ func New(cfg Config) (*Agent, error) {
 	}
 	if n := cfg.ProbeHistoryMiB; n != 0 && (n < MinProbeHistoryMiB || n > MaxProbeHistoryMiB) {
 		return nil, fmt.Errorf("probe history: %d MiB, must be 0 or %d to %d", n, MinProbeHistoryMiB, MaxProbeHistoryMiB)
+	}
+	if err := cfg.checkAccess(); err != nil {
+		return nil, err
 	}
 	for _, to := range cfg.Join {
 		if _, _, err := net.SplitHostPort(to); err != nil {

@@ -15,6 +15,9 @@ import (
 // buildServices builds the Service proxy and the DNS server. The server answers only this machine and the cluster's pods.
 func (a *Agent) buildServices(context.Context) error {
 	cfg := proxy.Config{Cluster: identity.CAHash(a.cert.creds.CA), Node: a.cfg.Node, Address: a.address.IP}
+	cfg.Conflict = func(s spec.ObjectName, why string) {
+		a.nodeEvent(true, "NodePortConflict", "A node port of service "+s.String()+" is closed on this node: "+why)
+	}
 	a.services = newServices(cfg, a.podNet, dns.NewNames(), a.infoChanged, a.log)
 	a.dns = dns.New(dns.Config{Allow: func(from netip.Addr) bool {
 		return from.IsLoopback() || from == a.address.IP() || a.podNet != nil && a.podNet.Has(from)

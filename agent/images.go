@@ -38,7 +38,7 @@ func resolveImages(setting string, works bool, reason string) (imageMode, error)
 }
 
 // hiddenPaths returns a function that lists the paths to hide from pods: muster's directories and the node's registry credentials.
-func (a *Agent) hiddenPaths(dataDir string) (func() []string, error) {
+func (a *Agent) hiddenPaths(machine *datadir.Machine) (func() []string, error) {
 	var credentials []string
 	for _, path := range []string{a.cfg.RegistryConfig, a.cfg.RegistryAuth} {
 		if path == "" {
@@ -53,6 +53,5 @@ func (a *Agent) hiddenPaths(dataDir string) (func() []string, error) {
 	if fi, err := os.Stat(a.cfg.RegistryAuth); err == nil && fi.Mode()&0o004 != 0 {
 		a.log.Warn("registry credentials are readable by all users: change the file's mode to 0600", "path", a.cfg.RegistryAuth)
 	}
-	machine := &datadir.Machine{Own: dataDir}
 	return func() []string { return slices.Concat(machine.Dirs(), credentials) }, nil
 }

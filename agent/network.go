@@ -24,7 +24,10 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 	}
 	cfg := hostgw.Config{
 		ID: a.lease.Incarnation().DataDirID, Node: identity.CAHash(a.cert.creds.CA) + "/" + a.cfg.Node, Path: a.path("network"),
-		Address: a.address.IP(), Problem: a.reportNetwork,
+		Address: a.address.IP(), Problem: a.reportNetwork, AllowCloudMetadata: a.cfg.AllowCloudMetadata,
+		Reserved: func(p hostgw.Port) bool {
+			return a.ports.reserved.Load().Conflict(spec.HostPort{Protocol: strings.ToUpper(p.Protocol), Number: int32(p.Host)}) != ""
+		},
 	}
 	if routed {
 		if a.podNet, err = hostgw.New(cfg, a.podIPs, a.log); err == nil {
@@ -38,7 +41,7 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 
 // updateNetwork configures the pod network with the node addresses and pod CIDRs that the coordinator has sent.
 func (a *Agent) updateNetwork(n session.Network) {
-	c := hostgw.Cluster{Own: n.PodCIDR, All: n.ClusterCIDR}
+	c := hostgw.Cluster{Own: n.PodCIDR, All: n.ClusterCIDR, ProbeHosts: n.AllowProbeHosts}
 	for _, m := range n.Nodes {
 		c.Nodes = append(c.Nodes, hostgw.Node{Name: m.Node, Address: m.Address, Pods: m.PodCIDR})
 	}

@@ -22,6 +22,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: supervisor.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: runner.WithResolvedPaths(a.cfg.HostPathAllow),
+		HostPolicy: a.hostPolicy(),
 	}
 	if uts := new(unix.Utsname); unix.Uname(uts) == nil {
 		fixed.Kernel = unix.ByteSliceToString(uts.Release[:])
@@ -33,6 +34,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info, at := fixed, a.advertised()
 		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
 		info.CannotStart, info.ServiceProxy = a.disk.Problem(), *a.services.status.Load()
+		info.ReservedPorts = a.ports.report()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
 		if info.ShuttingDown = a.shuttingDown.Load(); a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()

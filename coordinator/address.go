@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
 	"strconv"
 	"sync"
 	"time"
@@ -25,7 +26,16 @@ func (r *run) listen() (err error) {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	r.onExit(func() { r.httpListener.Close() })
-	return nil
+	// A standby binds its gossip port only when it takes over, and needs the port to be free then.
+	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
+	if r.cfg.Etcd != nil {
+		for _, endpoint := range r.cfg.Etcd.Endpoints {
+			if u, err := url.Parse(endpoint); err == nil {
+				used = append(used, u.Host)
+			}
+		}
+	}
+	return localaddr.Announce(localaddr.Ports(used...), r.onExit)
 }
 
 // chooseAddresses determines the addresses at which other machines reach the API and HTTPS ports.

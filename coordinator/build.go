@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
@@ -56,7 +57,7 @@ func (r *run) buildGossip() error {
 	}
 	r.addresses.Gossip = r.gossip.Address()
 	r.pinPorts()
-	return nil
+	return localaddr.Announce(localaddr.Ports(r.cfg.GossipListen), r.onExit)
 }
 
 func (r *run) buildTelemetry() (err error) {
@@ -114,7 +115,7 @@ func (r *run) buildLeader() error {
 func (r *run) buildSessions() error {
 	r.dispatch = dispatch.New(dispatch.Config{
 		Owner: r.id, ClusterID: r.authority.ClusterID(), Generation: r.generation, Version: version.Version,
-		PodCIDR: r.cfg.PodCIDR, ServiceCIDR: r.serviceCIDR,
+		PodCIDR: r.cfg.PodCIDR, ServiceCIDR: r.serviceCIDR, AllowProbeHosts: r.cfg.AllowProbeHosts,
 		GossipKey: r.authority.GossipKey(), GossipSeeds: func() []string { return []string{r.gossip.Address()} },
 	}, dispatch.Deps{
 		Store: r.store, Cache: r.cache, Sessions: r.sessions, Leases: r.leases, Authority: r.authority, Restored: r.restore,

@@ -18,7 +18,10 @@ join: ["10.0.0.1:7700"]
 # coordinator connection)
 #advertise: ""
 
-# allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and
+# let pods with their own network reach a cloud's metadata service
+#allow-cloud-metadata: false
+
+# allow any user and group, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and
 # setuid programs in pods
 #allow-privileged-pods: false
 
@@ -28,8 +31,17 @@ join: ["10.0.0.1:7700"]
 # HOST:PORT of the node's guard process (TCP); port 0 picks a free port
 #guard-listen: ":7704"
 
+# group IDs, other than that of --run-as, for containers without an image
+#host-group-allow: []
+
 # host directories that any pod may mount as a hostPath, with their subdirectories
 #host-path-allow: []
+
+# ports that host ports and node ports may take from a program of the node
+#host-port-allow: []
+
+# user IDs, other than that of --run-as, for containers without an image
+#host-user-allow: []
 
 # HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port
 #http-listen: ":7703"
@@ -73,6 +85,9 @@ join: ["10.0.0.1:7700"]
 
 # directory with registry mirrors and CAs, in containerd's HOST/hosts.toml format
 #registry-config: ""
+
+# refuse containers without an image
+#require-image: false
 
 # default user for containers without an image (default: "nobody" if the agent runs as root,
 # otherwise the agent's user)

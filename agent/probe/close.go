@@ -152,7 +152,13 @@ func (p *socketPool) releaseLocked(s socket, reuse bool) {
 
 // dial opens a TCP connection that lingers after Close. All probes and hooks outside the fast path use it.
 func (p *socketPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
+	var conn net.Conn
+	var err error
+	if dial, ok := ctx.Value(dialKey{}).(DialFunc); ok {
+		conn, err = dial(ctx, address)
+	} else {
+		conn, err = (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
+	}
 	if err != nil {
 		return nil, err
 	}

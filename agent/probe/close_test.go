@@ -77,7 +77,7 @@ func TestBrokenKeyFailsTheNextTLSProbe(t *testing.T) {
 					current.Store(cert)
 					var passed bool
 					if handler == "hook" {
-						passed = a.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil) == nil
+						passed = a.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil, nil) == nil
 					} else {
 						passed = a.Attempt(t.Context(), q).Outcome == spec.OutcomeSuccess
 					}
@@ -124,7 +124,7 @@ func TestServerCanFinishWritingAfterTheProbe(t *testing.T) {
 				var probing sync.WaitGroup
 				probing.Go(func() {
 					if tc.hook {
-						_ = a.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil)
+						_ = a.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil, nil)
 					} else {
 						a.Attempt(t.Context(), q)
 					}

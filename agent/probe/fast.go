@@ -1,6 +1,7 @@
 package probe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,7 +64,7 @@ const (
 
 // target returns the address to connect to. It returns false if the probe cannot run directly on a non-blocking socket.
 func (q *Request) target() (netip.AddrPort, bool) {
-	if p := q.Probe; q.path == standardPath || p.TCP == nil && (p.HTTP == nil || p.HTTP.Protocol != "") {
+	if p := q.Probe; q.path == standardPath || q.usesDial() || p.TCP == nil && (p.HTTP == nil || p.HTTP.Protocol != "") {
 		return netip.AddrPort{}, false
 	}
 	host, port, err := q.endpoint()
@@ -299,7 +300,7 @@ func (c *conn) getFailed(err error) stage {
 			why = "the body stalled: "
 		}
 	}
-	url := target(c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
+	url := target(c.q.Probe.HTTP, cmp.Or(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	c.result = failed(fmt.Sprintf("Get %q: %s%v", url, why, err))
 	return finished
 }
@@ -438,7 +439,7 @@ func (c *conn) handOver(client *httpClient) Result {
 	file := os.NewFile(uintptr(c.fd), "tcp")
 	defer file.Close()
 	defer client.sockets.putCopy(file, false) // not for reuse, because net/http may read from it until the file is closed
-	req, err := request(ctx, c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
+	req, err := request(ctx, c.q.Probe.HTTP, cmp.Or(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	if err != nil {
 		return errored(err)
 	}

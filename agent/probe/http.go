@@ -154,15 +154,15 @@ func do(client *http.Client, req *http.Request) Result {
 	return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 }
 
-// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. If
-// the hook uses a port name, the name is looked up in the given ports.
-func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port) error {
-	port, err := resolvePort(action.Port, ports)
+// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. The
+// other arguments have the same meaning as in a Request.
+func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port, dial DialFunc) error {
+	q := &Request{Probe: &spec.Probe{Handler: spec.Handler{HTTP: action}}, Address: address, Ports: ports, Dial: dial}
+	host, port, err := q.endpoint()
 	if err != nil {
 		return err
 	}
-	u := target(action, hostOf(action.Host, address), port)
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	req, err := http.NewRequestWithContext(q.withDial(ctx), http.MethodGet, target(action, host, port).String(), nil)
 	if err != nil {
 		return err
 	}

@@ -41,10 +41,32 @@ type Request struct {
 	Ports []spec.Port
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
+	// Dial, if not nil, opens all connections of a probe that names a host, also those for redirects.
+	Dial DialFunc
 
 	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
 	raw  string
 	path codePath
+}
+
+// DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn.
+type DialFunc func(ctx context.Context, address string) (net.Conn, error)
+
+// dialKey is the context key of the DialFunc that replaces the default dialer.
+type dialKey struct{}
+
+// usesDial reports whether q.Dial must open the connections.
+func (q *Request) usesDial() bool {
+	p := q.Probe
+	return q.Dial != nil && (p.HTTP != nil && p.HTTP.Host != "" || p.TCP != nil && p.TCP.Host != "")
+}
+
+// withDial returns the context for the connections of an attempt.
+func (q *Request) withDial(ctx context.Context) context.Context {
+	if q.usesDial() {
+		return context.WithValue(ctx, dialKey{}, q.Dial)
+	}
+	return ctx
 }
 
 // Result is the result of one attempt.
@@ -100,7 +122,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	if err != nil {
 		return errored(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, q.Probe.Timeout)
+	ctx, cancel := context.WithTimeout(q.withDial(ctx), q.Probe.Timeout)
 	defer cancel()
 	switch {
 	case q.Probe.HTTP != nil:
@@ -111,10 +133,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	return a.health(ctx, net.JoinHostPort(host, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
 }
 
-// hostOf returns the host from the probe spec, or the pod's address if that host is empty (rule 3.1.2 of docs/probes.md).
-func hostOf(given, pod string) string { return cmp.Or(given, pod) }
-
-// endpoint returns the host and port of an HTTP, TCP or gRPC probe.
+// endpoint returns the host and port of an HTTP, TCP or gRPC probe. The default host is the pod's address (rule 3.1.2).
 func (q *Request) endpoint() (host string, port int, err error) {
 	var ref spec.PortRef
 	switch p := q.Probe; {
@@ -127,8 +146,11 @@ func (q *Request) endpoint() (host string, port int, err error) {
 	default:
 		return "", 0, errors.New("missing probe handler")
 	}
+	if host = cmp.Or(host, q.Address); host == "" { // an empty host would mean the node's loopback
+		return "", 0, errors.New("the pod has no address")
+	}
 	port, err = resolvePort(ref, q.Ports)
-	return hostOf(host, q.Address), port, err
+	return host, port, err
 }
 
 // resolvePort returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).

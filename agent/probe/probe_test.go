@@ -269,7 +269,7 @@ func TestCleartextHTTP2IsUsedOnlyIfConfigured(t *testing.T) {
 			t.Errorf("3.3.4 %s: %v %q, want %q", path, got.Outcome, got.Output, want)
 		}
 	}
-	if err := New(nil).HTTPHook(t.Context(), get(port, asked).Probe.HTTP, "127.0.0.1", nil); err != nil {
+	if err := New(nil).HTTPHook(t.Context(), get(port, asked).Probe.HTTP, "127.0.0.1", nil, nil); err != nil {
 		t.Errorf("a hook: %v", err)
 	}
 	if got := New(nil).Attempt(t.Context(), get(port, nil)); got.Outcome != spec.OutcomeFailure {
@@ -323,17 +323,17 @@ func TestHTTPHookAcceptsAnyStatus(t *testing.T) {
 		_, _ = io.WriteString(c, "HTTP/1.1 503 X\r\nContent-Length: 2\r\n\r\nno")
 	})
 	a, action := New(nil), &spec.HTTPAction{Scheme: "HTTP", Path: "/bye", Port: spec.PortRef{Name: "web"}}
-	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", []spec.Port{{Name: "web", Number: port}}); err != nil {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", []spec.Port{{Name: "web", Number: port}}, nil); err != nil {
 		t.Error(err)
 	}
 	if got := <-requests; !strings.HasPrefix(got, "GET /bye HTTP/1.1\r\n") || !strings.Contains(got, "User-Agent: kube-lifecycle/1.37\r\n") {
 		t.Errorf("sent %q", got)
 	}
-	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil); err == nil || err.Error() != `port "web" not found` {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil, nil); err == nil || err.Error() != `port "web" not found` {
 		t.Errorf("a port that is not declared: %v", err)
 	}
 	action.Port = spec.PortRef{Number: closedPort(t)}
-	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil, nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
 		t.Errorf("no answer: %v", err)
 	}
 }

@@ -62,6 +62,8 @@ type Target struct {
 	Probe   *spec.Probe
 	Address string
 	Ports   []spec.Port
+	// Dial may be nil. See probe.Request.
+	Dial probe.DialFunc
 	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  container.ContainerID
 	StartedAt time.Time
@@ -232,7 +234,7 @@ func (p *Prober) Set(r Target) {
 	}
 	fresh := w.request == nil || r.Instance != w.request.Instance || w.tracker.Instance() == ""
 	if fresh || r.Probe != w.request.Probe || r.Address != w.request.Address || !slices.Equal(r.Ports, w.request.Ports) {
-		w.request = &probe.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
+		w.request = &probe.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance, Dial: r.Dial}
 	}
 	if fresh {
 		// A new instance does not inherit the schedule of the previous one.

@@ -118,6 +118,11 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	if err := r.refusePrivileges(w.Pod); err != nil {
 		return container.Pod{}, misconfigured{err}
 	}
+	if ports := s.HostPorts(); len(ports) > 0 && r.deps.ReservedPorts != nil {
+		if why := r.deps.ReservedPorts().Conflict(ports...); why != "" {
+			return container.Pod{}, misconfigured{errors.New("host " + why)}
+		}
+	}
 	cfg := container.PodConfig{
 		PodRef: pe.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
 		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork,

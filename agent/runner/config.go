@@ -16,9 +16,11 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/netip"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
@@ -86,6 +88,13 @@ type Config struct {
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
+	// ServerStopped reports whether a path in MusterDirs is the data directory of a server that does not run. Pods may run as the
+	// owner of such a directory if the node can hide it. ServerStopped may be nil.
+	ServerStopped func(dir string) bool
+	// HostPolicy restricts the containers that run a host program.
+	HostPolicy spec.HostPolicy
+	// AllowCloudMetadata lets the probes and hooks of a pod with its own network connect to spec.MetadataServices.
+	AllowCloudMetadata bool
 	// RefuseImages explains to users why this node refuses images. If it is set, containers that specify an image fail to start,
 	// even if their pod was already on the node.
 	RefuseImages string
@@ -120,6 +129,12 @@ type Deps struct {
 	// PublishPorts forwards host ports to a pod until the pod's address is released. It fails if another pod uses one of the
 	// ports. If PublishPorts is nil, pods with host ports are refused.
 	PublishPorts func(uid string, ports []spec.Port) error
+	// ReservedPorts returns the ports that are in use on the node now. A pod that has one of them as a host port does not start. The
+	// function is optional, and may call the Runner.
+	ReservedPorts func() *spec.ReservedPorts
+	// AllowsProbeHost reports whether the probes and hooks of a pod with its own network may connect to a loopback address of the
+	// node. It is required if Config.PodNetwork is true.
+	AllowsProbeHost func(netip.Addr) bool
 	// Lease is the node's lease. If it is nil, fenced pods are refused.
 	Lease        Lease
 	Prober       Prober
@@ -140,7 +155,7 @@ type Deps struct {
 	// CollectImages deletes unused images if the disk is almost full. It is optional.
 	CollectImages func()
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
-	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
+	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial probe.DialFunc) error
 	Log      *slog.Logger
 }
 

@@ -85,6 +85,9 @@ func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec
 	if len(sc.Command) == 0 {
 		return errors.New("no command, and this node does not run images: set command, or start the agent with --images run")
 	}
+	if what := r.cfg.HostPolicy.Refusal(p.Spec.RunAs(), r.runsImages()); what != "" {
+		return errors.New("this node refuses " + what)
+	}
 	env := newEnvironment("HOSTNAME=" + hostname(p))
 	env.add(cfg.Env...)
 	cfg.Env, cfg.WorkingDir = env.list, cmp.Or(cfg.WorkingDir, "/")

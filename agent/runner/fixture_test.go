@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/lease"
 	machine "github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/datadir"
@@ -198,7 +199,7 @@ func (a addresses) Release(uid string) {
 	delete(a.ips, uid)
 }
 
-func (b *fixture) httpHook(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port) error {
+func (b *fixture) httpHook(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port, _ probe.DialFunc) error {
 	return b.notify(ctx, a, address)
 }
 

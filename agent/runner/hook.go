@@ -99,9 +99,9 @@ func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, 
 			return fmt.Errorf("httpGet hook: %w", container.ErrUnsupported)
 		}
 		r.mu.Lock()
-		ip := pe.seen.IP
+		ip, dial := pe.seen.IP, r.dialer(pe)
 		r.mu.Unlock()
-		return r.deps.HTTPHook(ctx, hook.HTTP, ip, sc.Ports)
+		return r.deps.HTTPHook(ctx, hook.HTTP, ip, sc.Ports, dial)
 	}
 	return errors.New("hook without a handler")
 }

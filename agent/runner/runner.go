@@ -107,6 +107,8 @@ type podEntry struct {
 	written map[string]volumeVersion
 	limiter limiterState
 	storage limitCheck
+	// portConflict is the conflict that ReportPortConflicts saw last.
+	portConflict string
 	// costs tracks the CPU time used by probes, for each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
 	nextCostCheck time.Time
@@ -476,7 +478,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started,
-			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred})
+			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialer(pe)})
 	}
 	for id := range gone {
 		delete(pe.probes, id)

@@ -68,7 +68,11 @@ func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecur
 		if ps.FSGroup != nil {
 			groups = append(groups, identity{"fsGroup", *ps.FSGroup})
 		}
-		if err := refuseOwners(cfg.Hidden, identity{userField, int64(cfg.UID)}, groups); err != nil {
+		dirs := cfg.Hidden
+		if r.cfg.ServerStopped != nil && r.cfg.Isolation != container.IsolationNone {
+			dirs = slices.DeleteFunc(slices.Clone(dirs), r.cfg.ServerStopped)
+		}
+		if err := refuseOwners(dirs, identity{userField, int64(cfg.UID)}, groups); err != nil {
 			return err
 		}
 	}

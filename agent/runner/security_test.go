@@ -128,3 +128,33 @@ func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 		t.Errorf("user 0 is refused with %q", refused)
 	}
 }
+
+func TestOwnerOfAStoppedServerIsRefusedOnlyIfItsDirectoryCannotBeHidden(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run containers as another user")
+	}
+	dir := t.TempDir()
+	if err := os.Chown(dir, 65534, 65534); err != nil {
+		t.Fatal(err)
+	}
+	for isolation, want := range map[string]bool{"full": false, "none": true} {
+		cfg, refused := configOf(t, pod("u1"), func(b *fixture) {
+			b.cfg.RunAsUID, b.cfg.RunAsGID, b.cfg.Isolation = 65534, 65534, isolation
+			b.cfg.MusterDirs, b.cfg.ServerStopped = func() []string { return []string{dir} }, func(string) bool { return true }
+		})
+		if (refused != "") != want || !want && !slices.Contains(cfg.Hidden, dir) {
+			t.Errorf("isolation %s: refused with %q, hides %q", isolation, refused, cfg.Hidden)
+		}
+	}
+}
+
+// The pod may have been placed before the agent got its settings.
+func TestAgentEnforcesItsPolicyForHostPrograms(t *testing.T) {
+	p := pod("u1")
+	p.Spec.Security.SupplementalGroups = []int64{42}
+	for want, policy := range map[string]spec.HostPolicy{"--host-group-allow": {Groups: []int64{1}}, "--require-image": {RequireImage: true}} {
+		if _, refused := configOf(t, p, func(b *fixture) { b.cfg.HostPolicy = policy }); !strings.Contains(refused, want) {
+			t.Errorf("refused with %q, want %s", refused, want)
+		}
+	}
+}

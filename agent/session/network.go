@@ -20,6 +20,8 @@ type Network struct {
 	ClusterCIDR netip.Prefix
 	// Nodes lists the other nodes that have a pod CIDR, sorted by name.
 	Nodes []spec.NetworkNode
+	// AllowProbeHosts is the coordinator's --allow-probe-host.
+	AllowProbeHosts []netip.Prefix
 }
 
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
@@ -29,6 +31,7 @@ const maxNetworkNodes = 1 << 16
 // have changes. One update may span several messages.
 type networkParts struct {
 	podCIDR, clusterCIDR netip.Prefix
+	probeHosts           []netip.Prefix
 	nodes                map[string]spec.NetworkNode
 	began                bool // a message with the Full flag has arrived
 	open                 bool // more messages of the current update will follow
@@ -48,6 +51,14 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	}
 	if p.clusterCIDR, err = prefix("cluster_cidr", pb.GetClusterCidr()); err != nil {
 		return false, err
+	}
+	p.probeHosts = nil
+	for _, text := range pb.GetAllowProbeHosts() {
+		hosts, err := prefix("allow_probe_hosts", text)
+		if err != nil {
+			return false, err
+		}
+		p.probeHosts = append(p.probeHosts, hosts)
 	}
 	for _, name := range pb.GetRemoved() {
 		delete(p.nodes, name)
@@ -78,7 +89,7 @@ func prefix(field, text string) (netip.Prefix, error) {
 }
 
 func (p *networkParts) network() Network {
-	n := Network{PodCIDR: p.podCIDR, ClusterCIDR: p.clusterCIDR}
+	n := Network{PodCIDR: p.podCIDR, ClusterCIDR: p.clusterCIDR, AllowProbeHosts: p.probeHosts}
 	for _, name := range slices.Sorted(maps.Keys(p.nodes)) {
 		n.Nodes = append(n.Nodes, p.nodes[name])
 	}

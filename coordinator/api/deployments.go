@@ -25,7 +25,7 @@ func deploymentKey(n spec.ObjectName) store.Key {
 
 func (a *API) deployments() *resource {
 	return &resource{
-		API: a, kind: kind.Deployment, beforeWrite: keepUnappliedFields, deletion: a.markDeploymentDeleted,
+		API: a, kind: kind.Deployment, beforeWrite: a.beforeDeploymentWrite, deletion: a.markDeploymentDeleted,
 		withStatus: deploymentWithStatus, statusFamilies: []store.Family{store.DeployState},
 	}
 }
@@ -39,10 +39,23 @@ func deploymentWithStatus(v *store.View, object spec.Object) kind.Message {
 	return wire.DeploymentToProto(&d)
 }
 
+// beforeDeploymentWrite completes an applied Deployment. If it has new host ports, the response says why no node fits its pods.
+func (a *API) beforeDeploymentWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
+	keepUnappliedFields(req, stored, object)
+	d := object.(*spec.Deployment)
+	pod := &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Labels: d.Spec.Template.Labels}, Spec: d.Spec.Template.Spec}
+	old, _ := stored.(*spec.Deployment)
+	if ports := pod.Spec.HostPorts(); len(ports) > 0 && (old == nil || !slices.Equal(ports, old.Spec.Template.Spec.HostPorts())) {
+		if why := a.deps.Leader.Explain(pod); why != "" {
+			resp.Warnings = append(resp.Warnings, why)
+		}
+	}
+}
+
 // keepUnappliedFields preserves a Deployment's replica count and restartedAt annotation if an applied manifest omits them.
 // Otherwise, reapplying the manifest would undo "muster scale". Dropping the annotation would change the template and so replace
 // the pods.
-func keepUnappliedFields(req kind.Request, stored, object spec.Object, _ *kind.Response) {
+func keepUnappliedFields(req kind.Request, stored, object spec.Object) {
 	if stored == nil || !req.AllowMissing {
 		return
 	}

@@ -125,7 +125,7 @@ func TestOldServicesGetAnAddressAndOldAgentsCauseAWarning(t *testing.T) {
 
 func TestWrittenEndpointsMustBeOrdinaryAddresses(t *testing.T) {
 	c := musterv1.NewEndpointsServiceClient(serve(t).conn)
-	for _, ip := range []string{"192.0.2.1", "127.0.0.1", "169.254.1.1", "224.0.0.1", "0.0.0.0", "fd00::1", "db"} {
+	for _, ip := range []string{"192.0.2.1", "127.0.0.1", "169.254.1.1", "100.100.100.200", "224.0.0.1", "0.0.0.0", "fd00::1", "db"} {
 		e := &musterv1.Endpoints{Meta: &musterv1.ObjectMeta{Name: "db"}, Endpoints: []*musterv1.Endpoint{{Ip: ip}}}
 		_, err := c.UpdateEndpoints(t.Context(), &musterv1.UpdateEndpointsRequest{Endpoints: e, AllowMissing: true})
 		if (err == nil) != (ip == "192.0.2.1") {
@@ -134,5 +134,28 @@ func TestWrittenEndpointsMustBeOrdinaryAddresses(t *testing.T) {
 	}
 	if _, err := c.DeleteEndpoints(t.Context(), &musterv1.DeleteEndpointsRequest{Name: "db"}); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestNodePortsAvoidThePortsThatNodesUse(t *testing.T) {
+	w := serve(t)
+	s := w.restartWith("10.96.0.0/24")
+	first, err := applyService(t, s, "web", "NodePort", "", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := first.GetService().GetSpec().GetPorts()[0].GetNodePort()
+	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{ReservedPorts: spec.ReservedPorts{Muster: []int32{port}}})
+	if _, err := applyService(t, s, "web", "LoadBalancer", "", port); err != nil {
+		t.Errorf("a Service that has the port already can't be changed: %v", err)
+	}
+	if _, err := s.delete(t.Context(), kind.Request{Name: "web"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := applyService(t, s, "web", "NodePort", "", port); !strings.Contains(fmt.Sprint(err), "in use by muster") {
+		t.Errorf("a requested port: %v", err)
+	}
+	if r, err := applyService(t, s, "web", "NodePort", "", 0); err != nil || r.GetService().GetSpec().GetPorts()[0].GetNodePort() == port {
+		t.Errorf("an allocated port: %v, %v", r, err)
 	}
 }

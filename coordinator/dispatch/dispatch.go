@@ -48,6 +48,8 @@ type Config struct {
 	Version string
 	// PodCIDR is the pool from which nodes get their pod CIDRs.
 	PodCIDR netip.Prefix
+	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
+	AllowProbeHosts []netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
 	// GossipKey encrypts gossip messages.

@@ -88,6 +88,9 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		m := &agentv1.Network{
 			ClusterCidr: d.cfg.PodCIDR.String(), Full: full, Nodes: nodes[:n], Removed: removed[:r], More: len(nodes) > n || len(removed) > r,
 		}
+		for _, p := range d.cfg.AllowProbeHosts {
+			m.AllowProbeHosts = append(m.AllowProbeHosts, p.String())
+		}
 		if own.IsValid() {
 			m.PodCidr = own.String()
 		}

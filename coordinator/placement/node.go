@@ -108,8 +108,16 @@ func (n *node) filterStatic(p *Pod) reason {
 		return notMatched
 	case n.untolerated(p) != nil:
 		return tainted
+	case n.hostRefusal(p) != "":
+		return hostRefused
+	case n.ReservedPorts.Conflict(p.HostPorts...) != "":
+		return portReserved
 	}
 	return fits
+}
+
+func (n *node) hostRefusal(p *Pod) string {
+	return n.HostPolicy.Refusal(p.RunAs, n.Lacks&RunImages == 0)
 }
 
 // filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks only the resources that the pod

@@ -62,6 +62,10 @@ type Node struct {
 	AnyHostPath bool
 	// HostPaths lists the directories that pods may mount if AnyHostPath is false. Paths below them are allowed too.
 	HostPaths []string
+	// HostPolicy restricts the containers that run a host program.
+	HostPolicy spec.HostPolicy
+	// ReservedPorts are not available as host ports.
+	ReservedPorts spec.ReservedPorts
 	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
 	LacksNetwork bool
 	// NetworkUnavailable is true if the pod network does not work on the node.
@@ -105,6 +109,8 @@ type Pod struct {
 	HostPaths   []string
 	HostNetwork bool
 	HostPorts   []spec.HostPort
+	// RunAs is checked against the HostPolicy of each node.
+	RunAs []spec.RunAs
 	// Affinity is nil if the pod has no affinity rules.
 	Affinity    *spec.Affinity
 	Tolerations []spec.Toleration
@@ -125,7 +131,7 @@ func PodOf(p *spec.Pod) Pod {
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
 		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations,
-		Spread: s.TopologySpreadConstraints,
+		Spread: s.TopologySpreadConstraints, RunAs: s.RunAs(),
 	}
 	privilege := Privilege
 	if s.Privilege(true) == "" {

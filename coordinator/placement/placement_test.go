@@ -290,7 +290,7 @@ func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 		Name: spec.ObjectName{Namespace: "n", Name: "p"}, Requests: spec.ResourceList{MilliCPU: 4, MemoryBytes: 6},
 		Owner: "o", Selector: map[string]string{"a": "b"}, HostNetwork: true,
 		Needs: Images | RunImages | Root | Privilege, Privilege: "spec.hostNetwork", HostPaths: []string{"/srv"},
-		Images: []string{"docker.io/library/x:latest"},
+		Images: []string{"docker.io/library/x:latest"}, RunAs: []spec.RunAs{{}},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

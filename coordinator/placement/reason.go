@@ -30,6 +30,8 @@ const (
 	notSelected
 	notMatched
 	tainted
+	hostRefused
+	portReserved
 	excluded
 	full
 	portTaken
@@ -83,7 +85,7 @@ const (
 
 // nodeSpecific reports whether the message for r includes details of the rejected node.
 func (r reason) nodeSpecific() bool {
-	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
+	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace || r == hostRefused || r == portReserved
 }
 
 // text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
@@ -97,6 +99,10 @@ func (r reason) text(n *node, p *Pod) string {
 		return "can't run images (" + n.NoImages + ")"
 	case r == noImageSpace:
 		return "with no space left for image " + n.noSpaceFor(p)
+	case r == hostRefused:
+		return "refusing " + n.hostRefusal(p)
+	case r == portReserved:
+		return "with host " + n.ReservedPorts.Conflict(p.HostPorts...)
 	case r != tainted:
 		return texts[r]
 	}

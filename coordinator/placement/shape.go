@@ -170,6 +170,13 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 		w.text(port.Protocol)
 		w.num(int64(port.Number))
 	}
+	w.num(int64(len(p.RunAs)))
+	for _, r := range p.RunAs {
+		w.bool(r.HasImage)
+		for _, id := range slices.Concat(r.Users, []int64{-1}, r.Groups, []int64{-1}) {
+			w.num(id)
+		}
+	}
 	w.list(p.HostPaths)
 	w.list(p.Images)
 	w.bool(p.NeverPull)

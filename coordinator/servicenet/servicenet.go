@@ -176,10 +176,13 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 		if !a.availableLocked(c, s) {
 			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
 		}
+		if why := a.conflict(p.Protocol, c.port); why != "" && len(a.owners[c]) == 0 { // a Service keeps the ports that it has
+			return refuse(path, c.port, "%s", why)
+		}
 		found := c.port != 0 || search(s, spec.MaxNodePort-spec.MinNodePort+1, func(i uint32) bool {
 			c.port = spec.MinNodePort + int32(i)
 			// A TCP port and a UDP port with the same number may share a node port.
-			return a.availableLocked(c, s) &&
+			return a.availableLocked(c, s) && a.conflict(p.Protocol, c.port) == "" &&
 				!slices.ContainsFunc(s.Spec.Ports, func(o spec.ServicePort) bool { return o.NodePort == c.port && o.Port != p.Port })
 		})
 		if !found {
@@ -188,6 +191,16 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 		p.NodePort = c.port
 	}
 	return nil
+}
+
+// conflict names a node on which the port is reserved, with the reason. It returns "" if there is none.
+func (a *Allocator) conflict(protocol string, port int32) string {
+	for rec := range a.cache.View().All(store.NodeFacts) {
+		if why := rec.Value.(*spec.NodeInfo).ReservedPorts.Conflict(spec.HostPort{Protocol: protocol, Number: port}); why != "" {
+			return "node " + rec.Key.Name + " has " + why
+		}
+	}
+	return ""
 }
 
 // search looks for a free cluster IP or node port in a range of the given size. It passes offsets in that range to the callback

@@ -79,7 +79,7 @@ func TestContainersGetKubernetesEnvironmentWithAndWithoutAnImage(t *testing.T) {
 	flags, hostUser := []string{"--images", "run", "--allow-privileged-pods=false"}, ""
 	const user = "runAsUser: 1000, runAsGroup: 1000"
 	if os.Geteuid() == 0 {
-		flags, hostUser = append(flags, "--run-as", "nobody"), user
+		flags, hostUser = append(flags, "--run-as", "nobody", "--host-user-allow", "1000", "--host-group-allow", "1000"), user
 	}
 	c.StartAgent("node-1", flags...)
 	for ns, with := range map[string]struct{ image, user string }{"host": {"", hostUser}, "image": {image, user}} {

@@ -23,6 +23,7 @@ type Machine struct {
 	mu      sync.Mutex
 	scanned time.Time
 	known   []string
+	running []string
 }
 
 // Dirs returns these directories:
@@ -30,7 +31,7 @@ type Machine struct {
 //   - /var/lib/muster, and the data directories in it
 //   - the data directories of running servers
 //
-// The result also includes all paths that earlier calls found, so some paths may not exist.
+// The result also includes what earlier calls found, for as long as it is a data directory. Some paths may not exist.
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -38,17 +39,25 @@ func (m *Machine) Dirs() []string {
 		return m.known
 	}
 	m.scanned = time.Now()
-	found := append(slices.Clone(m.known), m.Own, defaultRoot)
+	m.running = append(lockedDirs(), m.Own)
+	found := append(slices.DeleteFunc(slices.Clone(m.known), func(dir string) bool { return !Is(dir) }), defaultRoot)
 	for _, parent := range []string{filepath.Dir(m.Own), defaultRoot} {
 		marks, _ := filepath.Glob(filepath.Join(parent, "*", markerFile))
 		for _, mark := range marks {
 			found = append(found, filepath.Dir(mark))
 		}
 	}
-	found = append(found, lockedDirs()...)
+	found = append(found, m.running...)
 	slices.Sort(found)
 	m.known = slices.Compact(found)
 	return m.known
+}
+
+// Stopped reports whether dir is a data directory whose server did not run at the last call of Dirs.
+func (m *Machine) Stopped(dir string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return Is(dir) && !slices.Contains(m.running, dir)
 }
 
 // lockedDirs returns the data directories of running agents and coordinators. It finds them by looking for open lock files in

@@ -56,8 +56,17 @@ func TestMachineFindsDataDirectories(t *testing.T) {
 		if slices.Contains(got, other) {
 			t.Errorf("%s: %q has %s, which is no data directory", when, got, other)
 		}
+		if m.Stopped(running) != (when == "after their end") || !m.Stopped(sibling) || m.Stopped(own) || m.Stopped(other) {
+			t.Errorf("%s: the running servers are %q", when, m.running)
+		}
 		in.Close()
 		_ = server.Wait() // the script's "read" command fails when stdin is closed
 		m.scanned = time.Time{}
+	}
+	if err := os.Remove(filepath.Join(running, markerFile)); err != nil {
+		t.Fatal(err)
+	}
+	if got := m.Dirs(); slices.Contains(got, running) {
+		t.Errorf("%q has %s, which is no longer a data directory", got, running)
 	}
 }

@@ -21,7 +21,7 @@ var mutants = []mutant{
 	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
 	// Probe handlers.
-	{"3.1.2", probeGo, `cmp.Or(given, pod)`, `cmp.Or(pod, given)`},
+	{"3.1.2", probeGo, `cmp.Or(host, q.Address)`, `cmp.Or(q.Address, host)`},
 	{"3.1.3", probeGo, `if n < 1 || n > 65535 {`, `if n < 1 {`},
 	{"3.1.4", fastGo, `c.complete = n == h.size+h.contentLength`, `c.complete = true`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},

@@ -43,6 +43,10 @@ type NodeInfo struct {
 	PrivilegedPods bool
 	// HostPathAllow lists the directory trees that pods may mount if PrivilegedPods is false.
 	HostPathAllow []string
+	// HostPolicy restricts the containers that run a host program.
+	HostPolicy HostPolicy
+	// ReservedPorts has at most MaxReservedPorts ports in each list.
+	ReservedPorts ReservedPorts
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
 	// NetworkUnavailable is the reason why pods on the node have no working pod network. It is normally empty.

@@ -269,6 +269,8 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 			c.add(at+".ip", Invalid, x.IP, "must be an IPv4 address")
 		} else if !ip.IsGlobalUnicast() {
 			c.add(at+".ip", Invalid, x.IP, "may not be an unspecified, loopback, link-local, multicast or broadcast address")
+		} else if IsMetadata(ip, 80) { // a Service would lead around the nodes' rules for these addresses
+			c.add(at+".ip", Invalid, x.IP, "may not be the address of a cloud's metadata service")
 		}
 		if why := checkDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
 			c.add(at+".hostname", Invalid, x.Hostname, why)

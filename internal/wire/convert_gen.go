@@ -400,6 +400,8 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInf
 		specNodeInfo.NoSpaceFor = (*source).NoSpaceFor
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
+		specNodeInfo.HostPolicy = c.pMusterv1HostPolicyToSpecHostPolicy((*source).HostPolicy)
+		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
 		specNodeInfo.ShuttingDown = (*source).ShuttingDown
@@ -716,6 +718,15 @@ func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *
 	}
 	return pSpecGRPCAction
 }
+func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) spec.HostPolicy {
+	var specHostPolicy spec.HostPolicy
+	if source != nil {
+		specHostPolicy.RequireImage = (*source).RequireImage
+		specHostPolicy.Users = (*source).Users
+		specHostPolicy.Groups = (*source).Groups
+	}
+	return specHostPolicy
+}
 func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
 	if source != nil {
@@ -898,6 +909,15 @@ func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.
 		specPreferredNodeTerm.Term = c.nodeTerm(context, (*source).Term)
 	}
 	return specPreferredNodeTerm
+}
+func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v1.ReservedPorts) spec.ReservedPorts {
+	var specReservedPorts spec.ReservedPorts
+	if source != nil {
+		specReservedPorts.Muster = (*source).Muster
+		specReservedPorts.TCP = (*source).Tcp
+		specReservedPorts.UDP = (*source).Udp
+	}
+	return specReservedPorts
 }
 func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
 	var specResourceList spec.ResourceList
@@ -1726,6 +1746,8 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 		musterv1NodeFacts.ServiceProxy = (*source).ServiceProxy
 		musterv1NodeFacts.NetworkUnavailable = (*source).NetworkUnavailable
 		musterv1NodeFacts.ShuttingDown = (*source).ShuttingDown
+		musterv1NodeFacts.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
+		musterv1NodeFacts.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
 		pMusterv1NodeFacts = &musterv1NodeFacts
 	}
 	return pMusterv1NodeFacts
@@ -2250,6 +2272,13 @@ func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpH
 	musterv1HttpHeader.Value = source.Value
 	return &musterv1HttpHeader
 }
+func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *v1.HostPolicy {
+	var musterv1HostPolicy v1.HostPolicy
+	musterv1HostPolicy.RequireImage = source.RequireImage
+	musterv1HostPolicy.Users = source.Users
+	musterv1HostPolicy.Groups = source.Groups
+	return &musterv1HostPolicy
+}
 func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
 	var musterv1VolumeMount v1.VolumeMount
 	musterv1VolumeMount.Volume = source.Volume
@@ -2300,6 +2329,13 @@ func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
+}
+func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v1.ReservedPorts {
+	var musterv1ReservedPorts v1.ReservedPorts
+	musterv1ReservedPorts.Muster = source.Muster
+	musterv1ReservedPorts.Tcp = source.TCP
+	musterv1ReservedPorts.Udp = source.UDP
+	return &musterv1ReservedPorts
 }
 func (c *encoding) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
 	var musterv1RestartRule v1.RestartRule

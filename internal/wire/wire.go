@@ -128,6 +128,13 @@ func NodeInfoFromProto(pb *musterv1.NodeFacts) (*spec.NodeInfo, error) {
 	if n := len(pb.GetNoSpaceFor()); n > spec.MaxNoSpaceFor {
 		return nil, fmt.Errorf("no_space_for: %d, at most %d", n, spec.MaxNoSpaceFor)
 	}
+	ports, policy := pb.GetReservedPorts(), pb.GetHostPolicy()
+	if n := max(len(ports.GetMuster()), len(ports.GetTcp()), len(ports.GetUdp())); n > spec.MaxReservedPorts {
+		return nil, fmt.Errorf("reserved_ports: a list of %d, at most %d", n, spec.MaxReservedPorts)
+	}
+	if n := max(len(policy.GetUsers()), len(policy.GetGroups())); n > spec.MaxHostIDs {
+		return nil, fmt.Errorf("host_policy: a list of %d, at most %d", n, spec.MaxHostIDs)
+	}
 	return parse(pb, dec.nodeInfo)
 }
 

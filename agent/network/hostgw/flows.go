@@ -12,9 +12,10 @@ import (
 // staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only to the
 // first packet of a flow. Unless its entry is deleted, a client that keeps its source port never reaches the new pod.
 type staleFlows struct {
-	own    netip.Prefix
-	ports  []portMapping
-	podIPs []netip.Addr
+	own      netip.Prefix
+	ports    []portMapping
+	withheld []portMapping
+	podIPs   []netip.Addr
 	// local contains the node's addresses, except loopback.
 	local map[netip.Addr]bool
 }
@@ -31,6 +32,9 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
+	if slices.Contains(m.withheld, portMapping{"udp", f.Forward.DstPort, netip.AddrPortFrom(target, f.Reverse.SrcPort)}) {
+		return true
+	}
 	// The destination port is either a removed host port or a Service's node port. Node ports must keep working, so match the
 	// conntrack entry only if it leads to a pod that no longer exists on this node.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
@@ -42,7 +46,7 @@ func (k *kernel) deleteStaleFlows(w *desired) error {
 	if err != nil {
 		return fmt.Errorf("list addresses: %w", err)
 	}
-	m := &staleFlows{own: w.cluster.Own, ports: w.ports, podIPs: w.podIPs, local: map[netip.Addr]bool{}}
+	m := &staleFlows{own: w.cluster.Own, ports: w.ports, withheld: w.withheld, podIPs: w.podIPs, local: map[netip.Addr]bool{}}
 	for _, a := range addresses {
 		if p, ok := prefixOf(a.IPNet); ok && !p.Addr().IsLoopback() {
 			m.local[p.Addr()] = true

@@ -34,6 +34,7 @@ import (
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -72,6 +73,11 @@ type Config struct {
 	// Problem, if not nil, is called when pods become unreachable, and again when the cause changes. The argument is a message
 	// for the user, or empty once the problem is solved. The callback must not block.
 	Problem func(text string)
+	// Reserved, if not nil, reports whether a port of the node is in use. Such a port is not forwarded, even if a pod has published
+	// it. Run polls the function every checkInterval, and it must not block.
+	Reserved func(Port) bool
+	// AllowCloudMetadata lets pods connect to spec.MetadataServices.
+	AllowCloudMetadata bool
 }
 
 // Addresses is the part of network.Allocator that this package uses.
@@ -294,6 +300,13 @@ func (n *Network) Has(ip netip.Addr) bool {
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
+// AllowsProbeHost reports whether ip is in Cluster.ProbeHosts.
+func (n *Network) AllowsProbeHost(ip netip.Addr) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.ContainsFunc(n.state.Cluster.ProbeHosts, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
 // Publish replaces a pod's host ports. The ports are forwarded for as long as the pod has an address. If another pod already uses
 // one of the ports, Publish fails with ErrPortTaken and changes nothing.
 func (n *Network) Publish(uid string, ports []Port) error {
@@ -344,7 +357,16 @@ func (n *Network) desired() *desired {
 			continue
 		}
 		for _, p := range ports {
-			w.ports = append(w.ports, portMapping{p.Protocol, p.Host, netip.AddrPortFrom(ip, p.Pod)})
+			list := &w.ports
+			if n.cfg.Reserved != nil && n.cfg.Reserved(p) {
+				list = &w.withheld
+			}
+			*list = append(*list, portMapping{p.Protocol, p.Host, netip.AddrPortFrom(ip, p.Pod)})
+		}
+	}
+	for _, m := range spec.MetadataServices {
+		if !n.cfg.AllowCloudMetadata && m.Addresses.Addr().Is4() { // pods have no IPv6 route
+			w.blocked = append(w.blocked, m)
 		}
 	}
 	slices.SortFunc(w.ports, comparePorts)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/network/nft"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
@@ -31,6 +32,8 @@ type Cluster struct {
 	All netip.Prefix `json:"all,omitzero"`
 	// Nodes are the other nodes of the network.
 	Nodes []Node `json:"nodes"`
+	// ProbeHosts is the coordinator's --allow-probe-host. It is stored here, so that it applies before an agent has reconnected.
+	ProbeHosts []netip.Prefix `json:"probeHosts,omitempty"`
 }
 
 // Node is another node and its pod CIDR.
@@ -165,12 +168,17 @@ type rules struct {
 	ports []portMapping
 	// attached lists the addresses of the pods on the bridge, sorted.
 	attached []netip.Addr
+	// blocked lists the destinations that pods must not connect to.
+	blocked []spec.MetadataService
 }
 
 // tags returns the comment that each nftables rule should have, in order. If the comments in the kernel differ, the nftables
 // table is outdated or was modified.
 func (r *rules) tags() []string {
 	var out []string
+	for _, m := range r.blocked {
+		out = append(out, fmt.Sprintf("muster 2: prerouting metadata %s port %d", m.Addresses, m.Port))
+	}
 	for _, rule := range []string{
 		"prerouting ports", "prerouting reset", "prerouting reject", "output ports", "postrouting hairpin", "postrouting masquerade",
 		"forward reset", "forward reject", "local reset", "local reject", "local redirects",
@@ -195,12 +203,14 @@ type desired struct {
 	cluster     Cluster
 	// self is the node's own address.
 	self netip.Addr
-	// ports lists the host ports of all pods.
-	ports []portMapping
+	// ports lists the host ports that are forwarded to pods, and withheld those that are reserved.
+	ports, withheld []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
 	// attached lists the addresses of the pods on the bridge, sorted.
 	attached []netip.Addr
+	// blocked lists the destinations that pods must not connect to.
+	blocked []spec.MetadataService
 }
 
 // observed is the state that was read from the kernel.
@@ -473,7 +483,7 @@ func (w *desired) rules() *rules {
 	}
 	r := &rules{
 		bridge: w.bridge, podCIDR: w.cluster.Own, clusterCIDR: cmp.Or(w.cluster.All, w.cluster.Own),
-		inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached,
+		inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached, blocked: w.blocked,
 	}
 	slices.SortFunc(r.ports, comparePorts)
 	return r

@@ -170,6 +170,10 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 		})
 		tags = tags[1:]
 	}
+	for _, m := range want.blocked {
+		add(chains[0], onLink(expr.MetaKeyIIFNAME, want.bridge), nft.InNet(nft.Destination, m.Addresses, expr.CmpOpEq),
+			[]expr.Any{nft.Port(nft.Register), &expr.Cmp{Register: nft.Register, Data: binary.BigEndian.AppendUint16(nil, m.Port)}}, reset)
+	}
 	// Forward host ports to pods. In nft syntax: fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
 	add(chains[0], nft.ToThisNode, dnat)

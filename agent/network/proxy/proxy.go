@@ -19,6 +19,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -56,6 +57,8 @@ type Config struct {
 	NetNS string
 	// Report is called with an error message when the nftables rules can't be written, and with spec.ServiceProxyReady after recovery.
 	Report func(status string)
+	// Conflict is called with the reason when a node port of a Service stays closed. It is required if Reserve is called.
+	Conflict func(service spec.ObjectName, why string)
 }
 
 func (c *Config) loopback() bool { return c.Address().IsLoopback() }
@@ -66,10 +69,14 @@ type Proxy struct {
 	log  *slog.Logger
 	wake chan struct{}
 
+	reserved atomic.Pointer[spec.ReservedPorts]
+
 	mu      sync.Mutex
 	pending spec.ServiceUpdate // the updates that Run has not applied yet, merged into one
 
 	// Only Run uses the remaining fields.
+	applied   *spec.ReservedPorts // the value of reserved that frontends reflects
+	synced    bool                // the complete list of Services has arrived
 	kernel    *kernel
 	presence  *net.UnixConn // tells other clusters on this host that this cluster is running; nil if another agent does that
 	cidr      netip.Prefix
@@ -85,7 +92,7 @@ type Proxy struct {
 // New returns a proxy. The proxy does not change the kernel until Run is called and Update has delivered the complete list of Services.
 func New(cfg Config, log *slog.Logger) *Proxy {
 	return &Proxy{
-		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady,
+		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady, applied: &spec.ReservedPorts{},
 		services: map[spec.ObjectName]*spec.ServiceRoute{}, frontends: map[frontend]backend{}, unswept: map[frontend]bool{},
 	}
 }
@@ -161,6 +168,10 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	}
 	for name, s := range u.Services {
 		for f, b := range p.cfg.frontendsOf(s) {
+			if why := p.conflict(f.protocol, f.port); why != "" && f.addr != s.ClusterIP {
+				p.cfg.Conflict(name, why)
+				continue
+			}
 			count(f, -1)
 			p.services[name], p.frontends[f] = s, b
 			count(f, +1)
@@ -179,6 +190,19 @@ func (p *Proxy) applyPending() bool {
 	u := p.pending
 	p.pending = spec.ServiceUpdate{}
 	p.mu.Unlock()
+	if r := p.reserved.Load(); r != nil && r != p.applied {
+		if p.applied = r; !u.Full { // merge all Services again, to open or close their node ports
+			changed := u.Services
+			u.Services = maps.Clone(p.services)
+			maps.Copy(u.Services, changed)
+		}
+	}
+	if p.synced = p.synced || u.Full; !p.synced {
+		if err := p.closeReserved(); err != nil {
+			p.log.Warn("cannot close reserved node ports", "err", err)
+		}
+		return true
+	}
 	before, wasIdle := p.sum, p.idle()
 	d, sweep := p.merge(u)
 	if u.Full || p.kernel == nil || wasIdle != p.idle() || p.failures > 0 {

@@ -66,6 +66,9 @@ type agentFlags struct {
 	runAs, network           string
 	labels, hostPathAllow    []string
 	allowPrivilegedPods      bool
+	hostPorts                []int32
+	hostUsers, hostGroups    []int64
+	requireImage, metadata   bool
 	podPIDs                  int64
 	probeCPUWarning          int
 	probeHistoryMiB          int
@@ -86,9 +89,14 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.runAs, "run-as", "", "default user for containers without an image "+
 		"(default: \"nobody\" if the agent runs as root, otherwise the agent's user)")
 	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false,
-		"allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
+		"allow any user and group, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
 	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil,
 		"host directories that any pod may mount as a hostPath, with their subdirectories")
+	f.Int32SliceVar(&s.hostPorts, "host-port-allow", nil, "ports that host ports and node ports may take from a program of the node")
+	f.Int64SliceVar(&s.hostUsers, "host-user-allow", nil, "user IDs, other than that of --run-as, for containers without an image")
+	f.Int64SliceVar(&s.hostGroups, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")
+	f.BoolVar(&s.requireImage, "require-image", false, "refuse containers without an image")
+	f.BoolVar(&s.metadata, "allow-cloud-metadata", false, "let pods with their own network reach a cloud's metadata service")
 	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "maximum processes and threads per pod (needs cgroups); 0 means no limit")
 	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10,
 		fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; "+
@@ -181,6 +189,8 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 			Images: s.images.mode, InsecureRegistries: s.images.insecureRegistries,
 			RegistryConfig: s.images.registryConfig, RegistryAuth: s.images.registryAuth,
 			Network: s.network, Labels: labels, RunAs: s.runAs, AllowPrivilegedPods: s.allowPrivilegedPods, HostPathAllow: s.hostPathAllow,
+			HostPortAllow: s.hostPorts, HostUserAllow: s.hostUsers, HostGroupAllow: s.hostGroups,
+			RequireImage: s.requireImage, AllowCloudMetadata: s.metadata,
 			PodPIDs: s.podPIDs, TimerSlack: slack, ProbeCPUWarning: s.probeCPUWarning, ProbeHistoryMiB: s.probeHistoryMiB,
 			Program: program, OpenMetrics: s.metricsAuth == "none", ShutdownGracePeriod: s.shutdownGrace, Log: log,
 		})

@@ -320,9 +320,13 @@ type NodeFacts struct {
 	ServiceProxy string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
 	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
 	// with hostNetwork. Running pods are not moved.
-	NetworkUnavailable string `protobuf:"bytes,75,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
+	NetworkUnavailable string `protobuf:"bytes,31,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
 	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its next agent connects.
-	ShuttingDown  bool `protobuf:"varint,76,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
+	ShuttingDown bool `protobuf:"varint,32,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
+	// The ports that are not available as host ports or node ports.
+	ReservedPorts *ReservedPorts `protobuf:"bytes,33,opt,name=reserved_ports,json=reservedPorts,proto3" json:"reserved_ports,omitempty"`
+	// The restrictions for containers that run a program of the node instead of an image.
+	HostPolicy    *HostPolicy `protobuf:"bytes,34,opt,name=host_policy,json=hostPolicy,proto3" json:"host_policy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -546,6 +550,148 @@ func (x *NodeFacts) GetShuttingDown() bool {
 	return false
 }
 
+func (x *NodeFacts) GetReservedPorts() *ReservedPorts {
+	if x != nil {
+		return x.ReservedPorts
+	}
+	return nil
+}
+
+func (x *NodeFacts) GetHostPolicy() *HostPolicy {
+	if x != nil {
+		return x.HostPolicy
+	}
+	return nil
+}
+
+// ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256 lowest ports at most.
+type ReservedPorts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ports of muster's servers on the machine. They are reserved for both TCP and UDP.
+	Muster []int32 `protobuf:"varint,1,rep,packed,name=muster,proto3" json:"muster,omitempty"`
+	// The TCP ports on which other programs listen, except those in the agent's --host-port-allow.
+	Tcp []int32 `protobuf:"varint,2,rep,packed,name=tcp,proto3" json:"tcp,omitempty"`
+	// The same for UDP.
+	Udp           []int32 `protobuf:"varint,3,rep,packed,name=udp,proto3" json:"udp,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReservedPorts) Reset() {
+	*x = ReservedPorts{}
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReservedPorts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReservedPorts) ProtoMessage() {}
+
+func (x *ReservedPorts) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReservedPorts.ProtoReflect.Descriptor instead.
+func (*ReservedPorts) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ReservedPorts) GetMuster() []int32 {
+	if x != nil {
+		return x.Muster
+	}
+	return nil
+}
+
+func (x *ReservedPorts) GetTcp() []int32 {
+	if x != nil {
+		return x.Tcp
+	}
+	return nil
+}
+
+func (x *ReservedPorts) GetUdp() []int32 {
+	if x != nil {
+		return x.Udp
+	}
+	return nil
+}
+
+// HostPolicy is a node's policy for containers that run a program of the node instead of an image.
+type HostPolicy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the node refuses containers without an image.
+	RequireImage bool `protobuf:"varint,1,opt,name=require_image,json=requireImage,proto3" json:"require_image,omitempty"`
+	// Up to 256 user IDs that a manifest may name for such a container. An empty list allows every ID.
+	Users []int64 `protobuf:"varint,2,rep,packed,name=users,proto3" json:"users,omitempty"`
+	// The same for group IDs.
+	Groups        []int64 `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostPolicy) Reset() {
+	*x = HostPolicy{}
+	mi := &file_muster_v1_node_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostPolicy) ProtoMessage() {}
+
+func (x *HostPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostPolicy.ProtoReflect.Descriptor instead.
+func (*HostPolicy) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HostPolicy) GetRequireImage() bool {
+	if x != nil {
+		return x.RequireImage
+	}
+	return false
+}
+
+func (x *HostPolicy) GetUsers() []int64 {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *HostPolicy) GetGroups() []int64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 // NodeImage is an image that is stored on a node.
 type NodeImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -559,7 +705,7 @@ type NodeImage struct {
 
 func (x *NodeImage) Reset() {
 	*x = NodeImage{}
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +717,7 @@ func (x *NodeImage) String() string {
 func (*NodeImage) ProtoMessage() {}
 
 func (x *NodeImage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +730,7 @@ func (x *NodeImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeImage.ProtoReflect.Descriptor instead.
 func (*NodeImage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *NodeImage) GetNames() []string {
@@ -622,7 +768,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -634,7 +780,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -647,7 +793,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NodeStatus) GetVerdict() NodeVerdict {
@@ -703,7 +849,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -715,7 +861,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -728,7 +874,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -749,7 +895,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +907,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +920,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -799,7 +945,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +957,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +970,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListNodesRequest) GetLabelSelector() string {
@@ -863,7 +1009,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1021,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1034,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -927,7 +1073,7 @@ type WatchNodesRequest struct {
 
 func (x *WatchNodesRequest) Reset() {
 	*x = WatchNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -939,7 +1085,7 @@ func (x *WatchNodesRequest) String() string {
 func (*WatchNodesRequest) ProtoMessage() {}
 
 func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,7 +1098,7 @@ func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WatchNodesRequest) GetLabelSelector() string {
@@ -991,7 +1137,7 @@ type WatchNodesResponse struct {
 
 func (x *WatchNodesResponse) Reset() {
 	*x = WatchNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1149,7 @@ func (x *WatchNodesResponse) String() string {
 func (*WatchNodesResponse) ProtoMessage() {}
 
 func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1162,7 @@ func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WatchNodesResponse) GetType() ChangeType {
@@ -1051,7 +1197,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1209,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1222,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *UpdateNodeRequest) GetNode() *Node {
@@ -1099,7 +1245,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1257,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1270,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UpdateNodeResponse) GetNode() *Node {
@@ -1156,7 +1302,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1168,7 +1314,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1181,7 +1327,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -1207,7 +1353,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1365,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1378,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
@@ -1270,7 +1416,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1428,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1441,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -1390,7 +1536,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd8\a\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd1\b\n" +
 	"\tNodeFacts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1419,11 +1565,23 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\fno_space_for\x18\x18 \x03(\tR\n" +
 	"noSpaceFor\x12#\n" +
 	"\rservice_proxy\x18\x1e \x01(\tR\fserviceProxy\x12/\n" +
-	"\x13network_unavailable\x18K \x01(\tR\x12networkUnavailable\x12#\n" +
-	"\rshutting_down\x18L \x01(\bR\fshuttingDown\x1a9\n" +
+	"\x13network_unavailable\x18\x1f \x01(\tR\x12networkUnavailable\x12#\n" +
+	"\rshutting_down\x18  \x01(\bR\fshuttingDown\x12?\n" +
+	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
+	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +
+	"hostPolicy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\rReservedPorts\x12\x16\n" +
+	"\x06muster\x18\x01 \x03(\x05R\x06muster\x12\x10\n" +
+	"\x03tcp\x18\x02 \x03(\x05R\x03tcp\x12\x10\n" +
+	"\x03udp\x18\x03 \x03(\x05R\x03udp\"_\n" +
+	"\n" +
+	"HostPolicy\x12#\n" +
+	"\rrequire_image\x18\x01 \x01(\bR\frequireImage\x12\x14\n" +
+	"\x05users\x18\x02 \x03(\x03R\x05users\x12\x16\n" +
+	"\x06groups\x18\x03 \x03(\x03R\x06groups\"@\n" +
 	"\tNodeImage\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
@@ -1514,71 +1672,75 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_muster_v1_node_proto_goTypes = []any{
 	(NodeVerdict)(0),              // 0: muster.v1.NodeVerdict
 	(LeaseState)(0),               // 1: muster.v1.LeaseState
 	(*Node)(nil),                  // 2: muster.v1.Node
 	(*NodeFacts)(nil),             // 3: muster.v1.NodeFacts
-	(*NodeImage)(nil),             // 4: muster.v1.NodeImage
-	(*NodeStatus)(nil),            // 5: muster.v1.NodeStatus
-	(*GetNodeRequest)(nil),        // 6: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 7: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 8: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 9: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 10: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 11: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 12: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 13: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 14: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 15: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 16: muster.v1.NodeLease
-	nil,                           // 17: muster.v1.NodeFacts.LabelsEntry
-	(*ObjectMeta)(nil),            // 18: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 19: muster.v1.Taint
-	(*ResourceList)(nil),          // 20: muster.v1.ResourceList
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-	(ChangeType)(0),               // 22: muster.v1.ChangeType
-	(WriteResult)(0),              // 23: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
+	(*ReservedPorts)(nil),         // 4: muster.v1.ReservedPorts
+	(*HostPolicy)(nil),            // 5: muster.v1.HostPolicy
+	(*NodeImage)(nil),             // 6: muster.v1.NodeImage
+	(*NodeStatus)(nil),            // 7: muster.v1.NodeStatus
+	(*GetNodeRequest)(nil),        // 8: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),       // 9: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),      // 10: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 11: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),     // 12: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),    // 13: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),     // 14: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),    // 15: muster.v1.UpdateNodeResponse
+	(*DeleteNodeRequest)(nil),     // 16: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 17: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 18: muster.v1.NodeLease
+	nil,                           // 19: muster.v1.NodeFacts.LabelsEntry
+	(*ObjectMeta)(nil),            // 20: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 21: muster.v1.Taint
+	(*ResourceList)(nil),          // 22: muster.v1.ResourceList
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(ChangeType)(0),               // 24: muster.v1.ChangeType
+	(WriteResult)(0),              // 25: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	18, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	20, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
 	3,  // 1: muster.v1.Node.facts:type_name -> muster.v1.NodeFacts
-	5,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	16, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	19, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	17, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
-	20, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
-	4,  // 7: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
-	0,  // 8: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	21, // 9: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	2,  // 10: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	2,  // 11: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	22, // 12: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	2,  // 13: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	2,  // 14: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	2,  // 15: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	23, // 16: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 17: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	24, // 18: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	24, // 19: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	24, // 20: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	6,  // 21: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	8,  // 22: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	10, // 23: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	12, // 24: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	14, // 25: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	7,  // 26: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	9,  // 27: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	11, // 28: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	13, // 29: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	15, // 30: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	26, // [26:31] is the sub-list for method output_type
-	21, // [21:26] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	7,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	18, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	21, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	19, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
+	22, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
+	6,  // 7: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
+	4,  // 8: muster.v1.NodeFacts.reserved_ports:type_name -> muster.v1.ReservedPorts
+	5,  // 9: muster.v1.NodeFacts.host_policy:type_name -> muster.v1.HostPolicy
+	0,  // 10: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	23, // 11: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	2,  // 12: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	2,  // 13: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	24, // 14: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	2,  // 15: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	2,  // 16: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	2,  // 17: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	25, // 18: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	1,  // 19: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	26, // 20: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	26, // 21: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	26, // 22: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	8,  // 23: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	10, // 24: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	12, // 25: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	14, // 26: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	16, // 27: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	9,  // 28: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	11, // 29: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	13, // 30: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	15, // 31: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	17, // 32: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	28, // [28:33] is the sub-list for method output_type
+	23, // [23:28] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -1595,7 +1757,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2335,9 +2335,12 @@ type Network struct {
 	// The names of up to 2,000 nodes whose routes must be removed.
 	Removed []string `protobuf:"bytes,5,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
-	More          bool `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	More bool `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
+	// The networks in the coordinator's --allow-probe-host, such as 127.0.0.1/32. Probes and hooks of a pod with its own
+	// network reach a loopback address of the node only if it is in one of them.
+	AllowProbeHosts []string `protobuf:"bytes,7,rep,name=allow_probe_hosts,json=allowProbeHosts,proto3" json:"allow_probe_hosts,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Network) Reset() {
@@ -2410,6 +2413,13 @@ func (x *Network) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *Network) GetAllowProbeHosts() []string {
+	if x != nil {
+		return x.AllowProbeHosts
+	}
+	return nil
 }
 
 // NetworkNode is the route to the pods of another node.
@@ -4901,14 +4911,15 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"z\n" +
 	"\tStatusAck\x126\n" +
 	"\tcommitted\x18\x01 \x03(\v2\x18.muster.agent.v1.HeldKeyR\tcommitted\x125\n" +
-	"\tnot_yours\x18\x02 \x03(\v2\x18.muster.agent.v1.HeldKeyR\bnotYours\"\xbd\x01\n" +
+	"\tnot_yours\x18\x02 \x03(\v2\x18.muster.agent.v1.HeldKeyR\bnotYours\"\xe9\x01\n" +
 	"\aNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\x12!\n" +
 	"\fcluster_cidr\x18\x02 \x01(\tR\vclusterCidr\x12\x12\n" +
 	"\x04full\x18\x03 \x01(\bR\x04full\x122\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x1c.muster.agent.v1.NetworkNodeR\x05nodes\x12\x18\n" +
 	"\aremoved\x18\x05 \x03(\tR\aremoved\x12\x12\n" +
-	"\x04more\x18\x06 \x01(\bR\x04more\"V\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\x12*\n" +
+	"\x11allow_probe_hosts\x18\a \x03(\tR\x0fallowProbeHosts\"V\n" +
 	"\vNetworkNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +

@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// checkAccess validates the settings that say what pods may use on the node.
+func (c *Config) checkAccess() error {
+	badIDs := func(ids []int64) bool {
+		return len(ids) >= spec.MaxHostIDs || slices.ContainsFunc(ids, func(id int64) bool { return id < 1 || id > math.MaxInt32 })
+	}
+	switch {
+	case slices.ContainsFunc(c.HostPortAllow, func(port int32) bool { return port < 1 || port > math.MaxUint16 }):
+		return fmt.Errorf("--host-port-allow %v: want ports from 1 to 65535", c.HostPortAllow)
+	case badIDs(c.HostUserAllow) || badIDs(c.HostGroupAllow):
+		return fmt.Errorf("--host-user-allow, --host-group-allow: want fewer than %d IDs each, from 1 to %d", spec.MaxHostIDs, math.MaxInt32)
+	case len(c.HostUserAllow)+len(c.HostGroupAllow) > 0 && os.Geteuid() != 0:
+		return errors.New("--host-user-allow, --host-group-allow: only root can run containers as another user")
+	case c.RequireImage && (c.Images == spec.ImagesIgnore || c.Images == spec.ImagesRefuse):
+		return fmt.Errorf("--require-image: no pod could run with --images %s", c.Images)
+	}
+	return nil
+}
+
+// hostPolicy returns the node's policy for containers that run a host program.
+func (a *Agent) hostPolicy() spec.HostPolicy {
+	if a.cfg.AllowPrivilegedPods {
+		return spec.HostPolicy{RequireImage: a.cfg.RequireImage}
+	}
+	uid, gid := a.uid, a.gid
+	if uid < 0 {
+		uid, gid = os.Geteuid(), os.Getegid()
+	}
+	return spec.HostPolicy{
+		RequireImage: a.cfg.RequireImage,
+		Users:        append([]int64{int64(uid)}, a.cfg.HostUserAllow...), Groups: append([]int64{int64(gid)}, a.cfg.HostGroupAllow...),
+	}
+}

@@ -1,0 +1,123 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// portScanInterval is how often the agent lists the ports in use on its machine.
+	portScanInterval = 2 * time.Second
+	// programHold and musterHold are how long a port stays reserved after its last use, so that no pod takes it during a restart.
+	programHold, musterHold = 30 * time.Second, time.Hour
+	// firstEphemeralPort is where Linux starts to pick ports for clients, by default. A UDP client can look like a server, so such
+	// a port is reserved only after it has been in use for minUDPAge.
+	firstEphemeralPort, minUDPAge = 32768, 5 * time.Second
+)
+
+// portWatch tracks the ports of the machine that pods and Services must not take. See decision 58.
+type portWatch struct {
+	joined   []int32 // the ports in --join that are on this machine
+	reserved atomic.Pointer[spec.ReservedPorts]
+
+	mu   sync.Mutex
+	seen map[spec.HostPort]sighting // muster's ports have no protocol
+}
+
+type sighting struct{ first, last time.Time }
+
+// observe adds the ports that are in use now, and returns the ports that are reserved. No program reserves a port for which
+// exempt is true.
+func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(spec.HostPort) bool) (r spec.ReservedPorts) {
+	for protocol, numbers := range map[string][]int32{"": used.Muster, "TCP": used.TCP, "UDP": used.UDP} {
+		for _, n := range numbers {
+			port := spec.HostPort{Protocol: protocol, Number: n}
+			w.seen[port] = sighting{first: cmp.Or(w.seen[port].first, now), last: now}
+		}
+	}
+	lists := map[string]*[]int32{"": &r.Muster, "TCP": &r.TCP, "UDP": &r.UDP}
+	for port, s := range w.seen {
+		switch age := now.Sub(s.last); {
+		case age > musterHold, port.Protocol != "" && (age > programHold || exempt(port)):
+			delete(w.seen, port)
+		case port.Protocol != "UDP" || port.Number < firstEphemeralPort || s.last.Sub(s.first) >= minUDPAge:
+			*lists[port.Protocol] = append(*lists[port.Protocol], port.Number)
+		}
+	}
+	for _, list := range lists {
+		slices.Sort(*list)
+	}
+	return r
+}
+
+// report returns the reserved ports for the coordinator. If there are too many, it returns the lowest.
+func (w *portWatch) report() spec.ReservedPorts {
+	r, lowest := w.reserved.Load(), func(ports []int32) []int32 { return ports[:min(len(ports), spec.MaxReservedPorts)] }
+	return spec.ReservedPorts{Muster: lowest(r.Muster), TCP: lowest(r.TCP), UDP: lowest(r.UDP)}
+}
+
+// findPorts reserves the ports that are in use. It must run before the runtime adopts pods, because that writes the pod network's rules.
+func (a *Agent) findPorts(context.Context) error {
+	a.ports.joined, a.ports.seen = localaddr.Ports(a.cfg.Join...), map[spec.HostPort]sighting{}
+	a.ports.reserved.Store(a.listReserved(nil, nil))
+	return nil
+}
+
+// announcePorts reserves the agent's own ports, also for the other agents of the machine.
+func (a *Agent) announcePorts(context.Context) error {
+	a.scanPorts()
+	return localaddr.Announce(a.ownPorts(), a.onStop)
+}
+
+func (a *Agent) ownPorts() []int32 {
+	return append(localaddr.Ports(a.listener.Addr().String(), a.gossip.bound, a.guard.Info().Addr), dns.Port)
+}
+
+// watchPorts keeps the reserved ports up to date until ctx ends.
+func (a *Agent) watchPorts(ctx context.Context) error {
+	for wake.Sleep(ctx, portScanInterval) {
+		a.runner.ReportPortConflicts(a.scanPorts())
+	}
+	return nil
+}
+
+// scanPorts updates the reserved ports, passes a change to the coordinator and the Service proxy, and returns the ports.
+func (a *Agent) scanPorts() *spec.ReservedPorts {
+	a.ports.mu.Lock()
+	defer a.ports.mu.Unlock()
+	r := a.listReserved(a.ownPorts(), a.runner.HostNetworkPorts())
+	if !reflect.DeepEqual(a.ports.reserved.Swap(r), r) {
+		wake.Notify(a.infoChanged)
+		if a.services.proxy != nil && !a.services.loopback { // agents on loopback share a table, so they must write the same rules
+			a.services.proxy.Reserve(r)
+		}
+	}
+	return r
+}
+
+// listReserved reads the machine's sockets and returns the reserved ports. The arguments are the ports of the agent and of its pods.
+func (a *Agent) listReserved(own []int32, ofPods []spec.HostPort) *spec.ReservedPorts {
+	var used spec.ReservedPorts
+	if !a.address.IP().IsLoopback() { // nodes on loopback share their machine with many other nodes and clusters
+		var err error
+		if used, err = localaddr.Listening(); err != nil {
+			a.log.Warn("cannot list the ports in use", "err", err)
+		}
+	}
+	used.Muster = slices.Concat(used.Muster, a.ports.joined, own)
+	return new(a.ports.observe(time.Now(), used, func(p spec.HostPort) bool {
+		// Without a pod network, the socket may belong to any pod.
+		return a.networkMode != spec.NetworkHostGW || slices.Contains(ofPods, p) ||
+			slices.Contains(a.cfg.HostPortAllow, p.Number) || slices.Contains(used.Muster, p.Number)
+	}))
+}

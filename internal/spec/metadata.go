@@ -1,0 +1,27 @@
+package spec
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// MetadataService is a range of addresses, and the TCP port on which a cloud hands out the credentials of a machine there.
+type MetadataService struct {
+	Addresses netip.Prefix
+	Port      uint16
+}
+
+// MetadataServices lists the clouds' metadata services. The other ports of these addresses serve DNS and NTP, which pods need.
+var MetadataServices = []MetadataService{
+	{netip.MustParsePrefix("169.254.0.0/16"), 80},      // most clouds use 169.254.169.254, and some have more link-local addresses
+	{netip.MustParsePrefix("100.100.100.200/32"), 80},  // Alibaba Cloud
+	{netip.MustParsePrefix("168.63.129.16/32"), 80},    // Azure's WireServer
+	{netip.MustParsePrefix("168.63.129.16/32"), 32526}, // its second HTTP port
+	{netip.MustParsePrefix("fd00:ec2::/64"), 80},       // AWS
+	{netip.MustParsePrefix("fd20:ce::254/128"), 80},    // Google Cloud
+}
+
+// IsMetadata reports whether the destination is one of MetadataServices. The address must be unmapped and have no zone.
+func IsMetadata(ip netip.Addr, port int) bool {
+	return slices.ContainsFunc(MetadataServices, func(m MetadataService) bool { return int(m.Port) == port && m.Addresses.Contains(ip) })
+}
