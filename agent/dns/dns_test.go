@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -381,7 +382,9 @@ func TestUpstreamQueryHonorsCancellation(t *testing.T) {
 }
 
 func TestRunStopsWhileClientIsNotReading(t *testing.T) {
+	var asked atomic.Int64
 	long := func(_ context.Context, m *dns.Msg, _, _ string) (*dns.Msg, error) {
+		asked.Add(1)
 		r := new(dns.Msg).SetReply(m)
 		for range 200 {
 			r.Answer = append(r.Answer, &dns.TXT{
@@ -405,10 +408,8 @@ func TestRunStopsWhileClientIsNotReading(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for busy, end := 0, time.Now().Add(10*time.Second); busy < 100 && time.Now().Before(end); <-time.After(time.Millisecond) {
-			if busy++; len(s.inFlight) == 0 {
-				busy = 0
-			}
+		for seen := int64(0); seen == 0 || seen < asked.Load(); <-time.After(100 * time.Millisecond) { // until the server is stuck in a write
+			seen = asked.Load()
 		}
 	})
 }

@@ -19,6 +19,8 @@ const (
 	upstreamTimeout = 2 * time.Second
 	// maxCache limits the number of cached responses.
 	maxCache = 4096
+	// maxCachedBytes limits the size of a cached response. A pod with its own domain could otherwise fill the cache with 256 MiB.
+	maxCachedBytes = 4096
 	// maxTTL and maxNegativeTTL limit how long positive and negative responses are cached.
 	maxTTL, maxNegativeTTL = 5 * time.Minute, 30 * time.Second
 	// reloadInterval is how often resolv.conf is checked for changes.
@@ -120,17 +122,30 @@ func (f *forwarder) resolvers() []string {
 	return f.servers
 }
 
-// query returns a cached response, or tries the upstream resolvers in order.
-func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
+func keyOf(question *dns.Msg) cacheKey {
 	q := question.Question[0]
 	key := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checkingDisabled: question.CheckingDisabled}
 	if opt := question.IsEdns0(); opt != nil {
 		key.dnssecOK = opt.Do()
 	}
+	return key
+}
+
+// cached returns the cached response to a query, or nil.
+func (f *forwarder) cached(question *dns.Msg) *dns.Msg {
 	now := f.now()
-	if c, ok := f.cache.Get(key); ok && now.Before(c.until) {
-		return aged(c.msg, now.Sub(c.at)), nil
+	if c, ok := f.cache.Get(keyOf(question)); ok && now.Before(c.until) {
+		return aged(c.msg, now.Sub(c.at))
 	}
+	return nil
+}
+
+// query returns a cached response, or tries the upstream resolvers in order.
+func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
+	if answer := f.cached(question); answer != nil {
+		return answer, nil
+	}
+	now := f.now()
 	servers := f.resolvers()
 	if len(servers) == 0 {
 		return nil, errNoUpstream
@@ -152,8 +167,8 @@ func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, err
 			last = errors.New(server + ": " + dns.RcodeToString[answer.Rcode])
 			continue
 		}
-		if keep := lifetime(answer); keep > 0 {
-			f.cache.Add(key, cached{msg: answer.Copy(), at: now, until: now.Add(keep)})
+		if keep := lifetime(answer); keep > 0 && answer.Len() <= maxCachedBytes {
+			f.cache.Add(keyOf(question), cached{msg: answer.Copy(), at: now, until: now.Add(keep)})
 		}
 		return answer, nil
 	}

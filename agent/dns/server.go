@@ -15,8 +15,10 @@ import (
 	"syscall"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/connlimit"
@@ -26,8 +28,9 @@ import (
 const (
 	// Port is the standard DNS port.
 	Port = 53
-	// maxInFlight limits concurrent queries. Further queries get SERVFAIL.
-	maxInFlight = 1024
+	// maxForwards limits the queries of all clients that wait for an upstream resolver. Further ones get SERVFAIL. Cluster names and
+	// cached names need no resolver. See clients.go for the limits of one client.
+	maxForwards = 1024
 	// rebindInterval is the delay before retrying after a failure to listen.
 	rebindInterval = 5 * time.Second
 	// maxUDP is the largest UDP response in bytes. This size avoids IP fragmentation.
@@ -44,6 +47,8 @@ const (
 type Config struct {
 	// Allow reports whether a client may send queries. Queries from other clients are dropped. If Allow is nil, all clients are allowed.
 	Allow func(netip.Addr) bool
+	// Throttled, if set, is called when a client has sent too many queries. message describes the limit to the user.
+	Throttled func(client netip.Addr, message string)
 	// Resolv is the file that lists the upstream resolvers. The default is /etc/resolv.conf.
 	Resolv string
 }
@@ -54,12 +59,14 @@ type Server struct {
 	names    *Names
 	forward  *forwarder
 	log      *slog.Logger
-	inFlight chan struct{}
+	forwards *semaphore.Weighted
+	clients  *lru.Cache[netip.Addr, *client]
 
 	// tried is closed after the first attempt to listen.
 	tried chan struct{}
 
 	mu      sync.Mutex
+	muted   map[[4]byte]bool
 	wanted  Address
 	changed chan struct{}
 	bound   netip.AddrPort // invalid while the server is not listening
@@ -76,9 +83,10 @@ type Address struct {
 // New returns a server. It starts serving once both Run and Listen have been called.
 func New(cfg Config, names *Names, log *slog.Logger) *Server {
 	cfg.Resolv = cmp.Or(cfg.Resolv, "/etc/resolv.conf")
+	clients, _ := lru.New[netip.Addr, *client](maxClients) // fails only if the size is not positive
 	return &Server{
-		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, inFlight: make(chan struct{}, maxInFlight),
-		changed: make(chan struct{}, 1), tried: make(chan struct{}),
+		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, forwards: semaphore.NewWeighted(maxForwards), clients: clients,
+		changed: make(chan struct{}, 1), tried: make(chan struct{}), muted: map[[4]byte]bool{},
 	}
 }
 
@@ -164,10 +172,11 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	for _, server := range []*dns.Server{
 		{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize},
 		{
-			Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(conns), serving}, Handler: handler,
+			Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(clientListener{conns, s}), serving}, Handler: handler,
 			IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,
 		},
 	} {
+		server.DecorateReader = func(r dns.Reader) dns.Reader { return reader{r, s} }
 		g.Go(func() error {
 			// Shutdown works only after the server has started.
 			server.NotifyStartedFunc = func() { context.AfterFunc(serving, func() { _ = server.Shutdown() }) }
@@ -205,6 +214,7 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 		if err != nil {
 			return nil, nil, err
 		}
+		_ = packets.(*net.UDPConn).SetReadBuffer(receiveBuffer) // the kernel caps it at net.core.rmem_max
 		udpPort := packets.LocalAddr().(*net.UDPAddr).Port
 		conns, err := free.Listen(ctx, "tcp4", net.JoinHostPort(at.IP.String(), strconv.Itoa(udpPort)))
 		if err != nil {
@@ -262,20 +272,13 @@ func (c *conn) Close() error {
 
 // answer handles one DNS request.
 func (s *Server) answer(ctx context.Context, w dns.ResponseWriter, question *dns.Msg) {
-	if !s.allowed(w.RemoteAddr()) {
+	c := s.client(w.RemoteAddr())
+	if c == nil {
 		return
 	}
 	reply := new(dns.Msg)
 	reply.SetReply(question)
 	reply.RecursionAvailable = true
-	select {
-	case s.inFlight <- struct{}{}:
-		defer func() { <-s.inFlight }()
-	default:
-		reply.Rcode = dns.RcodeServerFailure
-		s.write(w, question, reply)
-		return
-	}
 	switch {
 	case question.Opcode != dns.OpcodeQuery:
 		reply.Rcode = dns.RcodeNotImplemented
@@ -284,26 +287,18 @@ func (s *Server) answer(ctx context.Context, w dns.ResponseWriter, question *dns
 	case question.Question[0].Qclass != dns.ClassINET:
 		reply.Rcode = dns.RcodeRefused
 	default:
-		s.resolve(ctx, question, reply)
+		s.resolve(ctx, c, question, reply)
 	}
 	s.write(w, question, reply)
 }
 
-func (s *Server) allowed(from net.Addr) bool {
-	if s.cfg.Allow == nil {
-		return true
-	}
-	at, err := netip.ParseAddrPort(from.String())
-	return err == nil && s.cfg.Allow(at.Addr().Unmap())
-}
-
 // resolve fills in reply. It answers for the cluster's Services itself, and asks the upstream resolvers for all other names.
-func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
+func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Msg) {
 	q := question.Question[0]
 	name := strings.ToLower(q.Name)
 	if inClusterDomain(name) {
 		s.names.answer(q, reply, rand.Shuffle)
-		s.followAlias(ctx, question, reply)
+		s.followAlias(ctx, c, question, reply)
 		return
 	}
 	if ip := reverse(name); ip.IsValid() && q.Qtype == dns.TypePTR {
@@ -313,7 +308,7 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 			return
 		}
 	}
-	answer, err := s.forward.query(ctx, question)
+	answer, err := s.lookUp(ctx, c, question)
 	if err != nil {
 		reply.Rcode = dns.RcodeServerFailure
 		if !errors.Is(err, errNoUpstream) {
@@ -334,7 +329,7 @@ const maxAliases = 8
 
 // followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the records of the CNAME's target,
 // because clients do not look up the target themselves.
-func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
+func (s *Server) followAlias(ctx context.Context, c *client, question, reply *dns.Msg) {
 	q, n := question.Question[0], len(reply.Answer)
 	if n == 0 || q.Qtype == dns.TypeCNAME {
 		return
@@ -346,7 +341,7 @@ func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
 	default:
 		next := question.Copy()
 		next.Question[0].Name = alias.Target
-		if s.resolve(ctx, next, reply); len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
+		if s.resolve(ctx, c, next, reply); len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
 			reply.Rcode = dns.RcodeSuccess // return the CNAME record even if the lookup of its target failed
 		}
 	}

@@ -1,0 +1,168 @@
+package dns
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/net/bpf"
+	"golang.org/x/net/ipv4"
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/time/rate"
+
+	"github.com/musterhq/muster/internal/connlimit"
+)
+
+// These limits apply to each client address, so that one pod can't use up the server.
+const (
+	// clientRate limits the queries per second, and is also the size of a burst. Further queries are dropped. Answering at this rate
+	// takes about a tenth of a core.
+	clientRate = 5000
+	// muteTime is how long the kernel drops all UDP queries of an address that has exceeded clientRate.
+	muteTime = 100 * time.Millisecond
+	// receiveBuffer is the size of the UDP socket's buffer in bytes. It has room for a flood until its address is muted.
+	receiveBuffer = 4 << 20
+	// clientForwards limits the queries that wait for an upstream resolver. Further ones get SERVFAIL. The value is dnsmasq's default
+	// for a whole machine.
+	clientForwards = 150
+	// clientConns limits TCP connections. A further one replaces the connection that has been idle longest, or is closed.
+	clientConns = 50
+	// maxClients limits the tracked addresses. The server forgets the address that has been silent longest.
+	maxClients = 4096
+	// reportInterval is the minimum time between two calls of Config.Throttled for one address.
+	reportInterval = 10 * time.Second
+)
+
+var errThrottled = errors.New("too many queries")
+
+// client is the state of the limits for one address.
+type client struct {
+	addr     netip.Addr
+	queries  *rate.Limiter
+	forwards *semaphore.Weighted
+	conns    connlimit.Limit
+	report   rate.Sometimes
+}
+
+// client returns the state for a UDP or TCP address, or nil if Config.Allow refuses the address.
+func (s *Server) client(from net.Addr) *client {
+	addr := from.(interface{ AddrPort() netip.AddrPort }).AddrPort().Addr().Unmap()
+	if s.cfg.Allow != nil && !s.cfg.Allow(addr) {
+		return nil
+	}
+	c, ok := s.clients.Get(addr)
+	if !ok {
+		c = &client{
+			addr: addr, queries: rate.NewLimiter(clientRate, clientRate), forwards: semaphore.NewWeighted(clientForwards),
+			conns: connlimit.Limit{Total: clientConns, PerConn: 1}, report: rate.Sometimes{Interval: reportInterval},
+		}
+		s.clients.Add(addr, c) // if two first queries race, one of them is not counted
+	}
+	return c
+}
+
+func (s *Server) throttled(c *client, format string, limit int) {
+	if s.cfg.Throttled != nil {
+		c.report.Do(func() { s.cfg.Throttled(c.addr, fmt.Sprintf(format, limit)) })
+	}
+}
+
+// admit counts a query and reports whether the server should answer it. udp is the socket, or nil for TCP.
+func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
+	c := s.client(from)
+	if c == nil || c.queries.Allow() {
+		return c != nil
+	}
+	if udp != nil {
+		s.mute(udp, c.addr.As4(), true)
+	}
+	s.throttled(c, "More than %d DNS queries per second: further queries are dropped", clientRate)
+	return false
+}
+
+// mute makes the kernel drop the packets from an address for muteTime, or ends that. A pod can send faster than the server
+// reads, and would otherwise fill the socket's buffer, which all clients share.
+func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if on && s.muted[from] {
+		return
+	}
+	if delete(s.muted, from); on {
+		s.muted[from] = true
+		time.AfterFunc(muteTime, func() { s.mute(conn, from, false) })
+	}
+	const sourceAddress = 1<<32 - 0x100000 + 12 // SKF_NET_OFF plus the offset in the IPv4 header
+	program := []bpf.Instruction{bpf.LoadAbsolute{Off: sourceAddress, Size: 4}}
+	for addr := range s.muted {
+		program = append(program, bpf.JumpIf{Val: binary.BigEndian.Uint32(addr[:]), SkipFalse: 1}, bpf.RetConstant{Val: 0})
+	}
+	filter, _ := bpf.Assemble(append(program, bpf.RetConstant{Val: math.MaxUint32})) // these instructions are valid
+	_ = ipv4.NewPacketConn(conn).SetBPF(filter)                                      // without the filter, reader still drops the queries
+}
+
+// reader drops queries before the server parses them.
+type reader struct {
+	dns.Reader
+	server *Server
+}
+
+func (r reader) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.SessionUDP, error) {
+	query, from, err := r.Reader.ReadUDP(conn, timeout)
+	if err == nil && !r.server.admit(from.RemoteAddr(), conn) {
+		query = query[:0] // dns.Server ignores an empty packet, and reuses its buffer
+	}
+	return query, from, err
+}
+
+func (r reader) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
+	query, err := r.Reader.ReadTCP(conn, timeout)
+	if err == nil && !r.server.admit(conn.RemoteAddr(), nil) {
+		return nil, errThrottled // closes the connection
+	}
+	return query, err
+}
+
+// lookUp answers a query for a name outside the cluster. It fails with errThrottled if too many queries wait for a resolver.
+func (s *Server) lookUp(ctx context.Context, c *client, question *dns.Msg) (*dns.Msg, error) {
+	if answer := s.forward.cached(question); answer != nil {
+		return answer, nil
+	}
+	if !c.forwards.TryAcquire(1) {
+		s.throttled(c, "More than %d DNS queries wait for the node's resolvers: further queries for outside names get SERVFAIL", clientForwards)
+		return nil, errThrottled
+	}
+	defer c.forwards.Release(1)
+	if !s.forwards.TryAcquire(1) {
+		return nil, errThrottled
+	}
+	defer s.forwards.Release(1)
+	return s.forward.query(ctx, question)
+}
+
+// clientListener applies clientConns to the connections that it accepts.
+type clientListener struct {
+	net.Listener
+	server *Server
+}
+
+func (l clientListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if c := l.server.client(conn.RemoteAddr()); c != nil {
+			limited := c.conns.Add(conn)
+			limited.Pause(nil) // it counts as idle until its first read returns
+			return limited, nil
+		}
+		conn.Close()
+	}
+}
