@@ -72,6 +72,8 @@ type Agent struct {
 	inventory      *inventory
 	runImageStore  func(context.Context) error
 	collectImages  func()
+	capacity       resources
+	allocatable    resources // the part of capacity that all pods together may use
 	runtime        container.Runtime
 	runtimeInfo    container.Info
 	images         imageMode
@@ -98,6 +100,7 @@ type Agent struct {
 // unless the machine shuts down. Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
+	a.lowerOOMScore()
 	// The order matters: each function may use only the components that earlier functions have built.
 	for _, step := range []func(context.Context) error{
 		a.exportLogs,
@@ -250,7 +253,8 @@ func (a *Agent) buildRunner(context.Context) error {
 		HostPolicy: a.hostPolicy(), AllowCloudMetadata: a.cfg.AllowCloudMetadata, ServerStopped: machine.Stopped,
 		MusterDirs: hidden, RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, Limits: a.runtimeInfo.Limits,
 		PodNetwork: a.podNet != nil, HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
-		PodPIDs: a.cfg.PodPIDs, ProbeCPUWarning: a.cfg.ProbeCPUWarning, Allocatable: allocatable(),
+		PodPIDs: a.cfg.PodPIDs, ProbeCPUWarning: a.cfg.ProbeCPUWarning,
+		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
 		DNS: a.dnsAddress, Resolv: resolvConf(a.dns, a.podNet, dns.NodeResolv), ServiceLinks: a.services.names.ServiceLinks,
 	}, deps)
 	return err

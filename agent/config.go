@@ -57,8 +57,11 @@ type Config struct {
 	RequireImage bool
 	// AllowCloudMetadata lets pods with their own network connect to spec.MetadataServices.
 	AllowCloudMetadata bool
-	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
+	// PodPIDs limits the number of processes and threads in a pod, up to half of what all pods may have. Zero means no limit.
 	PodPIDs int64
+	// SystemReserved is what pods can't have of "cpu" (in thousandths of a core), "memory" (in bytes) and "pid". A missing key selects
+	// the default, which depends on the machine's size.
+	SystemReserved map[string]int64
 	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero, pods inherit the agent's value.
 	TimerSlack time.Duration
 	// ProbeCPUWarning is a percentage of a container's CPU limit. The agent warns if the container's probes use more CPU than

@@ -19,7 +19,7 @@ func (a *Agent) buildServices(context.Context) error {
 		a.nodeEvent(true, "NodePortConflict", "A node port of service "+s.String()+" is closed on this node: "+why)
 	}
 	a.services = newServices(cfg, a.podNet, dns.NewNames(), a.infoChanged, a.log)
-	a.dns = dns.New(dns.Config{Allow: func(from netip.Addr) bool {
+	a.dns = dns.New(dns.Config{Throttled: a.dnsThrottled, Allow: func(from netip.Addr) bool {
 		return from.IsLoopback() || from == a.address.IP() || a.podNet != nil && a.podNet.Has(from)
 	}}, a.services.names, a.log)
 	if a.podNet != nil {
@@ -31,6 +31,14 @@ func (a *Agent) buildServices(context.Context) error {
 	number := cmp.Or(a.guard.Info().Node, 255)
 	a.dns.Listen(dns.Address{IP: netip.AddrFrom4([4]byte{127, 77, byte(number), 53}), AnyPort: true})
 	return nil
+}
+
+// dnsThrottled records an event about the pod that has hit a limit of the DNS server. Pods without their own network share the node's
+// addresses, so the event for such an address is about the node.
+func (a *Agent) dnsThrottled(from netip.Addr, message string) {
+	if !a.runner.WarnPodAt(from.String(), spec.ReasonDNSThrottled, message) {
+		a.nodeEvent(true, spec.ReasonDNSThrottled, message+" (from "+from.String()+")")
+	}
 }
 
 // dnsAddress returns the address of the DNS server, or "" while it is not listening.

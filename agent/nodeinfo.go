@@ -18,7 +18,8 @@ import (
 // nodeInfoFunc returns a function that describes the node for the coordinator. Properties that never change are read only once.
 func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 	fixed := spec.NodeInfo{
-		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable(), MaxPods: container.MaxPods,
+		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), MaxPods: container.MaxPods,
+		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList,
 		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: supervisor.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: runner.WithResolvedPaths(a.cfg.HostPathAllow),
@@ -47,13 +48,6 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 }
 
 const arch = runtime.GOARCH
-
-// allocatable returns the CPU and memory that pods may request, which is the whole machine.
-func allocatable() spec.ResourceList {
-	var info unix.Sysinfo_t
-	_ = unix.Sysinfo(&info) // if this fails, the node reports 0 bytes of memory
-	return spec.ResourceList{MilliCPU: int64(runtime.NumCPU()) * 1000, MemoryBytes: int64(info.Totalram) * int64(info.Unit)}
-}
 
 // nodeLabels returns Kubernetes' standard node labels, overridden by the given ones.
 func nodeLabels(node string, given map[string]string) map[string]string {

@@ -44,6 +44,9 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := a.limitPods(groups); err != nil {
+		return err
+	}
 	for _, c := range groups.Controllers() {
 		if c.Reason != "" {
 			a.log.Info("a cgroup controller is not available", "controller", c.Name, "why", c.Reason)

@@ -69,7 +69,8 @@ join: ["10.0.0.1:7700"]
 # addresses if possible) (default: host-gw if the agent runs as root on a non-loopback address)
 #network: ""
 
-# maximum processes and threads per pod (needs cgroups); 0 means no limit
+# maximum processes and threads per pod (needs cgroups), up to half of what all pods may have; 0
+# means no limit
 #pod-pids-limit: 8192
 
 # emit a warning event if probes use more than this percentage of a container's CPU limit over a
@@ -99,6 +100,10 @@ join: ["10.0.0.1:7700"]
 # longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to
 # systemd
 #shutdown-grace-period: 1m0s
+
+# cpu, memory and pid that pods can't have, such as memory=1Gi,pid=4000 (default: no cpu; 256Mi of
+# memory and 2048 pids, each plus 5% of the node and at most half of it)
+#system-reserved: []
 
 # join token from "muster token create"; needed only for the first start
 #token: ""

@@ -69,6 +69,9 @@ type Manager struct {
 	root   Group
 	parent Group
 	found  []Controller
+	// v1 and v2 are the mount points, as returned by hierarchies. parentPath is Config.Parent.
+	v1             map[string]string
+	v2, parentPath string
 }
 
 // New detects the mounted cgroup hierarchies, and creates the agent's root cgroup in each writable hierarchy. It succeeds even if
@@ -90,7 +93,7 @@ func New(cfg Config) (*Manager, error) {
 	root := filepath.Join(cfg.Parent, fmt.Sprintf("%016x", hash.Sum64()))
 	v1, v2 := hierarchies(string(text))
 
-	m := &Manager{root: Group{Dirs: map[string]string{}}, parent: Group{Dirs: map[string]string{}}}
+	m := &Manager{root: Group{Dirs: map[string]string{}}, parent: Group{Dirs: map[string]string{}}, v1: v1, v2: v2, parentPath: cfg.Parent}
 	usableV2, reasonsV2 := makeRootV2(v2, root)
 	if usableV2 != nil {
 		m.root.Unified = filepath.Join(v2, root)

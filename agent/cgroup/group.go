@@ -248,6 +248,36 @@ func (g Group) OOMFile() string {
 	}
 }
 
+// SetOOMGroup makes the kernel kill all processes of the group when it kills one for lack of memory. It does nothing with cgroup v1,
+// and before Linux 4.19.
+func (g Group) SetOOMGroup() error {
+	if g.Unified == "" || g.Dirs[Memory] != g.Unified {
+		return nil
+	}
+	if err := write(g.Unified, "memory.oom.group", "1"); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// OOMKills returns the counter in OOMFile, or 0 if it is unavailable.
+func (g Group) OOMKills() int64 {
+	dir, file := filepath.Split(g.OOMFile())
+	return readOr(0, dir, file, "oom_kill")
+}
+
+// RefusedForks counts the processes and threads that a limit has refused, or returns 0 if that is unknown. With cgroup v2 since
+// Linux 6.11, the group that has the limit and its ancestors count them. Otherwise the group of the forking process does.
+func (g Group) RefusedForks() int64 { return readOr(0, g.Dirs[PIDs], "pids.events", "max") }
+
+// readOr is like readInt, but returns fallback if dir is empty, the file is missing, or it has no number, such as "max".
+func readOr(fallback int64, dir, file, key string) int64 {
+	if n, err := readInt(dir, file, key); err == nil && dir != "" {
+		return n
+	}
+	return fallback
+}
+
 // ProcsFiles returns the group's cgroup.procs file in each hierarchy. A process joins the group by writing "0" to all of them.
 func (g Group) ProcsFiles() (files []string) {
 	for _, dir := range g.uniqueDirs() {

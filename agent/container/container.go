@@ -82,6 +82,9 @@ type Runtime interface {
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error
 	// Usage returns a container's CPU and memory usage. It fails with ErrNotRunning if the container has exited.
 	Usage(ctx context.Context, id ContainerID) (Usage, error)
+	// LimitHits returns the limits that a pod has hit. The value of an entry is positive, and changes when the limit is hit again. The
+	// result is empty for an unknown pod. LimitHits does not block.
+	LimitHits(pod PodRef) map[LimitHit]int64
 	// Overhead returns the cumulative CPU time of the runtime's helper processes, such as supervisors. The counter starts at an
 	// arbitrary value and never decreases while the runtime is open.
 	Overhead(ctx context.Context) (time.Duration, error)
@@ -228,6 +231,14 @@ type Limits struct {
 	PIDs int64
 }
 
+// LimitHit identifies a limit that a pod has hit.
+type LimitHit struct {
+	// Container is empty if the hit concerns the whole pod.
+	Container string
+	// Reason is spec.ReasonOOMKilled, ReasonPIDLimitReached or ReasonLogThrottled.
+	Reason string
+}
+
 // ContainerID names one instance of one container: "process://POD_UID/NAME/ATTEMPT-RANDOM".
 type ContainerID string
 
@@ -265,6 +276,9 @@ type ContainerConfig struct {
 	// Groups are supplemental groups.
 	Groups []int
 	Limits Limits
+	// OOMScoreAdj is the oom_score_adj of all processes in the container, from -1000 to 1000. If the agent may not set so low a value,
+	// they keep the agent's.
+	OOMScoreAdj int
 	// AddCapabilities and DropCapabilities change the runtime's default set. Entries are names without the CAP_ prefix, or "ALL".
 	AddCapabilities, DropCapabilities []string
 	// ReadOnlyRoot makes the container's file system read-only, except for Mounts and Dirs.Pod. If the container runs a host

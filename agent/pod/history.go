@@ -45,7 +45,7 @@ func (c *container) recordTermination(in *Instance) {
 	if s := c.Stop; s != nil && s.Instance == in.ID {
 		end.Probe, end.HookFailed, end.Why, end.StopTime, end.Grace, end.Attempts = s.Probe, s.Hook, s.Why, s.Time, s.Grace, s.Attempts
 	}
-	c.Stop, c.needsMemoryUsage = nil, in.Reason == reasonOOMKilled
+	c.Stop, c.needsMemoryUsage = nil, in.Reason == spec.ReasonOOMKilled
 	// Copy the slice, because a Checkpoint may share the old one.
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
@@ -82,9 +82,6 @@ func (m *Machine) requestMemory(plan *Plan) {
 		}
 	}
 }
-
-// reasonOOMKilled is the runtime's reason for an instance that exceeded its memory limit.
-const reasonOOMKilled = "OOMKilled"
 
 // History returns a container's termination records and current back-off, or nil for an unknown container.
 func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {

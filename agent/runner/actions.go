@@ -127,7 +127,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 		PodRef: pe.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
 		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork,
 		HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
-		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.cfg.PodPIDs), UserNamespace: r.userNamespace(w.Pod), Inherit: pe.restored,
+		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.podPIDs()), UserNamespace: r.userNamespace(w.Pod), Inherit: pe.restored,
 	}
 	if r.cfg.Resolv != nil {
 		cfg.Resolv = r.cfg.Resolv(w.Pod)

@@ -57,6 +57,8 @@ const (
 	spaceInterval = 100 * time.Millisecond
 	// storageInterval is the pause between measurements of a pod's disk usage, unless the free space shrinks quickly.
 	storageInterval = 10 * time.Second
+	// limitHitInterval is how often the runner checks whether pods have hit a limit.
+	limitHitInterval = 3 * time.Second
 	// maxEntries limits the tracked pods, including finished and stopping ones. Further assignments are refused.
 	maxEntries = 2 * container.MaxPods
 )
@@ -106,10 +108,12 @@ type Config struct {
 	HostAddress bool
 	// Limits means that the runtime enforces CPU and memory limits.
 	Limits bool
-	// Allocatable is the node's capacity. If a container has no limit for a resource, the downward API reports this capacity as
-	// its limit.
-	Allocatable spec.ResourceList
-	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
+	// Capacity is the node's CPU and memory. Allocatable is the part that all pods together may use. If a container has no limit for
+	// a resource, the downward API reports that part as its limit.
+	Capacity, Allocatable spec.ResourceList
+	// AllocatablePIDs is the number of processes and threads that all pods together may have.
+	AllocatablePIDs int64
+	// PodPIDs limits the number of processes and threads in a pod, up to half of AllocatablePIDs. Zero means no limit.
 	PodPIDs int64
 	// ProbeCPUWarning is the percentage of a container's CPU limit that its probes may use before a warning. Zero disables the warning.
 	ProbeCPUWarning int

@@ -32,7 +32,7 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	}
 	limits, requests := sc.Resources.Limits, sc.Resources.Requests
 	cfg = container.ContainerConfig{
-		Name: sc.Name, WorkingDir: sc.WorkingDir,
+		Name: sc.Name, WorkingDir: sc.WorkingDir, OOMScoreAdj: oomScoreAdj(&p.Spec, sc, r.cfg.Capacity.MemoryBytes),
 		Limits:                 container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes},
 		TerminationMessagePath: path.Join("/", cmp.Or(sc.TerminationMessagePath, spec.DefaultTerminationMessagePath)),
 		FallbackToLogs:         sc.TerminationMessagePolicy == spec.TerminationMessageFallbackToLogs,

@@ -171,6 +171,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.wg.Go(func() { r.listLoop(ctx) })
 	r.wg.Go(func() { r.watchStorage(ctx) })
 	r.wg.Go(func() { r.refreshFiles(ctx) })
+	r.wg.Go(func() { r.reportLimitHits(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {

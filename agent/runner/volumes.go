@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -32,8 +33,9 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 		}
 		size := v.EmptyDir.SizeLimit
 		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
-		// the size at the pod's limit.
-		if limit := podLimits(&p.Spec, 0).MemoryBytes; v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
+		// the size at the pod's limit. Without a limit, a full volume must leave memory for other pods, because no kill frees its pages.
+		limit := cmp.Or(podLimits(&p.Spec, 0).MemoryBytes, r.cfg.Allocatable.MemoryBytes/2)
+		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
 		}
 		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: size, GID: gid})

@@ -16,10 +16,11 @@ func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
 		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 100, 50},
 		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 0, 50},
 		{spec.EmptyDir{}, 100, 0},
+		{spec.EmptyDir{Memory: true}, 0, 500}, // half of the node
 	} {
 		p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "v", EmptyDir: &c.dir}}, Containers: []spec.Container{{Name: "c"}}}}
 		p.Spec.Containers[0].Resources.Limits.MemoryBytes = c.limit
-		if got := (&Runner{}).volumes(p)[0].SizeLimit; got != c.want {
+		if got := (&Runner{cfg: Config{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)[0].SizeLimit; got != c.want {
 			t.Errorf("%+v with the memory limit %d: size %d, want %d", c.dir, c.limit, got, c.want)
 		}
 	}

@@ -337,7 +337,7 @@ func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))
 	users := -1
 	if err == nil && ids.Size > 0 {
-		users, err = newUserNamespace(self, ids.podMap())
+		users, err = newUserNamespaceOf(ids.owner(), self, ids.podMap())
 	}
 	if err == nil {
 		err = image.mount(dir, isolation, users)

@@ -34,6 +34,8 @@ type instance struct {
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
+	// exited is closed when the instance's processes have exited. Their last output may still be in the pipes.
+	exited chan struct{}
 	// unreaped waits until the container's setup process and init process have both been reaped.
 	unreaped sync.WaitGroup
 	// streams counts the goroutines that read the output pipes.
@@ -157,11 +159,26 @@ func (in *instance) launch(cfg StartConfig) error {
 	}
 	for i, name := range [2]string{"stdout", "stderr"} {
 		in.streams.Go(func() {
-			(&logStream{log: in.log, name: name}).consume(in.pipes[i], &p.read)
+			(&logStream{log: in.log, name: name, throttle: in.throttle}).consume(in.pipes[i], &p.read)
 		})
 	}
 	go in.watch()
 	return nil
+}
+
+// throttle pauses the reading of an output pipe, unless the container has exited. behind means that the pipe is filling up.
+func (in *instance) throttle(pause time.Duration, behind bool) {
+	select {
+	case <-in.exited:
+		return
+	case <-time.After(pause):
+	}
+	in.pod.mu.Lock()
+	defer in.pod.mu.Unlock()
+	if behind && time.Since(in.rec.LogThrottled) > time.Minute {
+		in.rec.LogThrottled = time.Now()
+		in.pod.changedLocked()
+	}
 }
 
 // fork starts the container's setup process. It must be called on the supervisor's main thread, because the calling thread
@@ -271,6 +288,7 @@ func (in *instance) watch() {
 	p := in.pod
 	in.listen()
 	in.unreaped.Wait()
+	close(in.exited)
 	in.ctl.Close()
 	in.finishStart(newError(CodeOther, "the container's init exited before the command started"))
 	drained := make(chan struct{})

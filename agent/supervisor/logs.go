@@ -17,6 +17,12 @@ const (
 	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an instance's logs use about twice
 	// this size at most.
 	MaxLogFile = 10 << 20
+	// LogRate limits the bytes per second that a pod adds to its log files, after a burst of LogBurst bytes. It bounds the supervisor's
+	// work, which the pod's CPU limit does not cover. Above the rate, the containers' writes block and no output is lost.
+	LogRate, LogBurst = 4 << 20, 2 * MaxLogFile
+	// entryCost is the most that the log format adds to a line, in bytes. readCost is what one read of a pipe counts for, so that many
+	// small writes are limited too.
+	entryCost, readCost = 40, 1 << 10
 )
 
 // logFile writes the output of one container instance in the CRI log format, "TIME stdout|stderr F|P TEXT". If a write fails, for
@@ -40,6 +46,8 @@ type logStream struct {
 	name string
 	// part buffers an incomplete line of at most MaxLogLine bytes.
 	part []byte
+	// throttle is called to wait when the pod is above LogRate.
+	throttle func(pause time.Duration, behind bool)
 }
 
 // maxFinalReads limits how often a container's output pipe is read after the read deadline. The limit is high enough for a full
@@ -54,7 +62,8 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	if err != nil {
 		return
 	}
-	end := false
+	var end, behind bool
+	var pause time.Duration
 	read := func(fd uintptr) bool {
 		buf.mu.Lock()
 		defer buf.mu.Unlock()
@@ -66,12 +75,17 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 		case err != nil || n == 0:
 			end = true
 		default:
-			s.write(time.Now(), buf.b[:n])
+			now := time.Now()
+			s.write(now, buf.b[:n])
+			pause, behind = buf.charge(now, readCost+n+entryCost*bytes.Count(buf.b[:n], []byte{'\n'})), n == len(buf.b)
 		}
 		return true
 	}
 	for err == nil && !end {
-		err = rc.Read(read)
+		pause = 0
+		if err = rc.Read(read); pause > 0 {
+			s.throttle(pause, behind)
+		}
 	}
 	if err != nil {
 		rc.Control(func(fd uintptr) {
@@ -92,6 +106,16 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 type readBuffer struct {
 	mu sync.Mutex
 	b  [32 << 10]byte
+	// paidUntil is when the output so far would have been complete at LogRate.
+	paidUntil time.Time
+}
+
+// charge counts size bytes against the pod's LogRate, and returns how long to wait before the next read. The caller must hold b.mu.
+func (b *readBuffer) charge(now time.Time, size int) time.Duration {
+	const burst = LogBurst / LogRate * time.Second
+	debt := max(b.paidUntil.Sub(now), 0) + time.Duration(size)*time.Second/LogRate
+	b.paidUntil = now.Add(debt)
+	return debt - burst
 }
 
 // write logs the complete lines in b and buffers the rest.

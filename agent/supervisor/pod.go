@@ -401,7 +401,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 			strconv.Itoa(os.Geteuid())+", which may not change users")
 	}
 	in := &instance{
-		pod: p, started: make(chan struct{}), done: make(chan struct{}),
+		pod: p, started: make(chan struct{}), done: make(chan struct{}), exited: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
 		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if no other exit status becomes known

@@ -134,6 +134,9 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
+	// LogThrottled is when the container's output last had to wait for the pod's LogRate, or zero. It is updated at most once per
+	// minute, and is not stored on disk.
+	LogThrottled time.Time
 	// Change is the value of the counter State.Changes just after this instance started. The instance may be missing from a State
 	// whose counter is lower. Only the response to [Client.Start] sets this field.
 	Change int64

@@ -38,6 +38,10 @@ func setUp(serverArgv []string) error {
 	if err := c.read(); err != nil {
 		return err
 	}
+	// All processes of the container inherit this value. Lowering it may need CAP_SYS_RESOURCE; without that, they keep the agent's.
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(c.OOMScoreAdj)), 0); err != nil && !errors.Is(err, unix.EACCES) {
+		return err
+	}
 	// Open the host's files first, because the mounts may hide them.
 	maps, err := readText("/proc/self/maps")
 	if err != nil {

@@ -3,6 +3,7 @@ package supervisor
 import (
 	"errors"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"syscall"
@@ -54,13 +55,38 @@ func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 		maps = append(maps, c.Image.Users.hostPathMap())
 	}
 	for len(p.users) < len(maps) {
-		fd, err := newUserNamespace(p.self, maps[len(p.users)])
+		fd, err := newUserNamespaceOf(c.Image.Users.owner(), p.self, maps[len(p.users)])
 		if err != nil {
 			return nil, err
 		}
 		p.users = append(p.users, uintptr(fd))
 	}
 	return p.users, nil
+}
+
+// owner returns a host user for this supervisor's user namespaces. It is above the range r, and no other running pod has it.
+func (r IDRange) owner() int { return r.First + 2*r.Size + os.Getpid() }
+
+// newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The kernel counts inotify instances and
+// watches, and other objects with a limit per user, for the owner of the namespace. With root as the owner, a pod could use up root's.
+func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (fd int, err error) {
+	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP: keep the capabilities when the user changes
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // only this thread changes its user, and Go ends it with the goroutine
+		if err = os.NewSyscallError("keep capabilities", unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0)); err != nil {
+			return
+		}
+		if _, errno := raw(unix.SYS_SETRESUID, ^uintptr(0), uintptr(owner), ^uintptr(0), 0, 0); errno != 0 {
+			err = os.NewSyscallError("switch to the owner of the user namespace", errno)
+			return
+		}
+		unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0) // the switch has cleared this flag for the whole process
+		fd, err = newUserNamespace(self, ids)
+	}()
+	<-done
+	return fd, err
 }
 
 // newUserNamespace returns a descriptor of a user namespace without processes.

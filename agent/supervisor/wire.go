@@ -164,6 +164,8 @@ type StartConfig struct {
 	TerminationLog string
 	// FallbackToLogs uses the end of the log as the termination message, if the container fails without writing such a message.
 	FallbackToLogs bool
+	// OOMScoreAdj is the oom_score_adj of the container's processes.
+	OOMScoreAdj int
 }
 
 func (c *StartConfig) fields() []any {
@@ -172,7 +174,7 @@ func (c *StartConfig) fields() []any {
 		6: &c.WorkingDir, 7: (*optionalID)(&c.UID), 8: (*optionalID)(&c.GID), 9: &c.Mounts, 10: &c.Groups,
 		11: &c.ReadOnlyRoot, 12: &c.NoNewPrivileges, 13: &c.Cgroups, 14: &c.OOMCount, 15: &c.DropCapabilities,
 		16: &c.AmbientCapabilities, 17: &c.Seccomp, 18: &c.Hidden, 19: &c.Image, 20: &c.StopSignal,
-		21: &c.TerminationLog, 22: &c.FallbackToLogs,
+		21: &c.TerminationLog, 22: &c.FallbackToLogs, 23: &c.OOMScoreAdj,
 	}
 }
 
@@ -273,6 +275,6 @@ func (c *ContainerRecord) fields() []any {
 	return []any{
 		1: &c.Name, 2: &c.Instance, 3: &c.Attempt, 4: &c.Running, 5: &c.Started,
 		6: &c.Finished, 7: &c.ExitCode, 8: &c.Signal, 9: &c.Reason, 10: &c.DroppedLines,
-		11: &c.PID, 12: &c.Change, 13: &c.Image, 14: &c.FallbackToLogs,
+		11: &c.PID, 12: &c.Change, 13: &c.Image, 14: &c.FallbackToLogs, 15: &c.LogThrottled,
 	}
 }

@@ -81,6 +81,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"agent --data-dir d --join h:1":                                     "--node is required",
 		"agent --data-dir d --node n --join h:1 --images maybe":             "want run, ignore or refuse",
 		"agent --data-dir d --node n --join h:1 --labels a":                 "want k=v",
+		"agent --data-dir d --node n --join h:1 --system-reserved a=1":      "--system-reserved a=1: want cpu, memory or pid",
 		"agent --data-dir d --node n --join h:1 --probe-cpu-warning 101":    "must be 0 to 100",
 		"agent --data-dir d --node n --join h:1 --shutdown-grace-period 1h": "must be 0 to 20m",
 		"agent --data-dir d --node n --join h:1 --probe-history-mib 3":      "must be 0 or 4 to 4096",

@@ -174,10 +174,10 @@ func TestAgentStopsBeforeNetworkAndCoordinator(t *testing.T) {
 func TestPodsOutliveTheAgentsUnit(t *testing.T) {
 	u := unit(t, "agent")
 	for name, want := range map[string]string{
-		"KillMode": "process", "Delegate": "yes", "TasksMax": "infinity", "OOMPolicy": "continue",
+		"KillMode": "process", "Delegate": "yes", "TasksMax": "infinity", "OOMPolicy": "continue", "OOMScoreAdjust": "-999",
 		// Pods would inherit these restrictions, so the unit must not set them.
 		"NoNewPrivileges": "", "ProtectSystem": "", "ProtectHome": "", "PrivateTmp": "", "PrivateDevices": "", "CapabilityBoundingSet": "",
-		"SystemCallFilter": "", "RestrictNamespaces": "", "UMask": "", "OOMScoreAdjust": "", "User": "", "RuntimeDirectory": "", "LimitCORE": "",
+		"SystemCallFilter": "", "RestrictNamespaces": "", "UMask": "", "User": "", "RuntimeDirectory": "", "LimitCORE": "",
 	} {
 		if got := strings.Join(u["Service."+name], " "); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)

@@ -35,6 +35,11 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves, f.Epoch, f.Changes = movesOf(v, p.UID), p.Epoch, s.deps.Probes.Changes(s.deps.Cache, p.Pod)
+	for rec := range v.All(store.Events) {
+		if e := rec.Value.(*spec.Event); e.Involved.UID == p.UID && e.IsLimitHit() {
+			f.LimitHits = append(f.LimitHits, *e)
+		}
+	}
 	if p.Binding == nil {
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {

@@ -7,6 +7,7 @@ package diagnosis
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -35,6 +36,8 @@ type Input struct {
 	Probes []spec.ProbeState
 	// Changes lists the stored changes of the pod's verdicts, oldest first.
 	Changes []spec.VerdictChange
+	// LimitHits lists the pod's events for which spec.Event.IsLimitHit is true, in any order.
+	LimitHits []spec.Event
 	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
 	// FromAgent is true if the agent of the pod's node supplied Histories.
@@ -123,6 +126,7 @@ func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
 	t.addChanges()
+	t.addLimitHits()
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("%d earlier steps are omitted", n-MaxSteps)
@@ -162,12 +166,31 @@ func (t *builder) addChanges() {
 		if c.Cause != nil {
 			step.Attempt = &spec.ProbeAttempt{ID: spec.ProbeID{PodUID: t.Pod.UID, Container: c.Container, Kind: c.Kind}, Attempt: *c.Cause}
 		}
-		at := slices.IndexFunc(t.out.Steps, func(s Step) bool { return s.Time.IsZero() || s.Time.After(c.Time) })
-		if at < 0 {
-			at = len(t.out.Steps)
-		}
-		t.out.Steps = slices.Insert(t.out.Steps, at, step)
+		t.insert(step)
 	}
+}
+
+// addLimitHits inserts the limits that the pod has hit into the timeline. A pod can survive them, so its status may show nothing.
+func (t *builder) addLimitHits() {
+	for _, e := range slices.SortedFunc(slices.Values(t.LimitHits), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
+		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
+		if t.Container != "" && name != "" && name != t.Container || e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled {
+			continue
+		}
+		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
+		if t.out.Kind == Healthy {
+			t.conclude(Healthy, e.LastTime, "the pod is ready, but it has hit a limit ("+e.Reason+")")
+		}
+	}
+}
+
+// insert adds a step to the timeline, before the first later step.
+func (t *builder) insert(step Step) {
+	at := slices.IndexFunc(t.out.Steps, func(s Step) bool { return s.Time.IsZero() || s.Time.After(step.Time) })
+	if at < 0 {
+		at = len(t.out.Steps)
+	}
+	t.out.Steps = slices.Insert(t.out.Steps, at, step)
 }
 
 func (t *builder) explainDeleting() {

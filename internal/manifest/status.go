@@ -104,7 +104,9 @@ func EncodeNode(n *spec.Node, state *NodeState) JSON {
 		podCIDR = info.PodNet + "/24"
 	}
 	taints := each(n.Taints, func(t *spec.Taint) JSON { return nonEmpty(JSON{"key": t.Key, "value": t.Value, "effect": t.Effect}) })
-	allocatable := WithOptional(encodeResourceList(info.Allocatable), JSON{"pods": quantityText(int64(info.MaxPods), "")})
+	pods := JSON{"pods": quantityText(int64(info.MaxPods), "")}
+	allocatable := WithOptional(encodeResourceList(info.Allocatable), pods)
+	capacity := WithOptional(encodeResourceList(cmp.Or(info.Capacity, info.Allocatable)), pods)
 	addresses := []JSON{{"type": "InternalIP", "address": info.Address}, {"type": "Hostname", "address": n.Name}}
 	if info.Address == "" {
 		addresses = addresses[1:]
@@ -113,7 +115,7 @@ func EncodeNode(n *spec.Node, state *NodeState) JSON {
 		"apiVersion": "v1", "kind": "Node", "metadata": encode(&n.Meta, mapMeta),
 		"spec": WithOptional(JSON{"unschedulable": n.Unschedulable}, JSON{"podCIDR": podCIDR, "taints": taints}),
 		"status": nonEmpty(JSON{
-			"conditions": each(state.conditions(), encodeCondition), "addresses": addresses, "allocatable": allocatable, "capacity": allocatable,
+			"conditions": each(state.conditions(), encodeCondition), "addresses": addresses, "allocatable": allocatable, "capacity": capacity,
 			"images":   each(info.StoredImages, func(i *spec.NodeImage) JSON { return JSON{"names": i.Names, "sizeBytes": i.SizeBytes} }),
 			"nodeInfo": nonEmpty(JSON{"architecture": info.Arch, "operatingSystem": info.OS, "kernelVersion": info.Kernel, "bootID": info.BootID}),
 			"muster":   state.musterStatus(),

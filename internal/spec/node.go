@@ -22,7 +22,9 @@ type NodeInfo struct {
 	// HTTPAddress is the address at which the agent serves its metrics and health endpoints.
 	HTTPAddress string
 	Labels      map[string]string
+	// Allocatable is Capacity without the system's reserve.
 	Allocatable ResourceList
+	Capacity    ResourceList `json:",omitzero"`
 	// MaxPods is at most 1000.
 	MaxPods int32
 	// Runtimes lists the node's container runtimes. Only "process" exists.

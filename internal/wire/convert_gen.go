@@ -386,6 +386,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInf
 		specNodeInfo.HTTPAddress = (*source).HttpAddress
 		specNodeInfo.Labels = (*source).Labels
 		specNodeInfo.Allocatable = c.pMusterv1ResourceListToSpecResourceList((*source).Allocatable)
+		specNodeInfo.Capacity = c.pMusterv1ResourceListToSpecResourceList((*source).Capacity)
 		specNodeInfo.MaxPods = (*source).MaxPods
 		specNodeInfo.Runtimes = (*source).Runtimes
 		specNodeInfo.Isolation = (*source).Isolation
@@ -1720,6 +1721,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
 		musterv1NodeFacts.HttpAddress = (*source).HTTPAddress
 		musterv1NodeFacts.Labels = (*source).Labels
 		musterv1NodeFacts.Allocatable = encodeResourceList((*source).Allocatable)
+		musterv1NodeFacts.Capacity = encodeResourceList((*source).Capacity)
 		musterv1NodeFacts.MaxPods = (*source).MaxPods
 		musterv1NodeFacts.Runtimes = (*source).Runtimes
 		musterv1NodeFacts.Isolation = (*source).Isolation

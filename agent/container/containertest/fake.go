@@ -55,6 +55,8 @@ type Fake struct {
 	OnInteract func(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error)
 	// Disk returns the disk usage of a pod that has a sandbox or retained data. If it is nil, only the files in volumes count.
 	Disk func(pod container.PodRef) container.DiskUsage
+	// Hits handles LimitHits. If it is nil, no pod hits a limit.
+	Hits func(pod container.PodRef) map[container.LimitHit]int64
 	// Store is returned by Images.
 	Store container.Images
 	// RuntimeInfo is returned by Info. NewFake sets defaults.
@@ -480,6 +482,14 @@ func (f *Fake) Usage(_ context.Context, id container.ContainerID) (container.Usa
 	now := time.Now()
 	own := now.Sub(c.StartedAt) * time.Duration(c.behaviour.MilliCPU) / 1000
 	return container.Usage{At: now, CPU: own + c.execs, MemoryBytes: c.behaviour.MemoryBytes}, nil
+}
+
+// LimitHits implements container.Runtime.
+func (f *Fake) LimitHits(ref container.PodRef) map[container.LimitHit]int64 {
+	if f.Hits == nil {
+		return nil
+	}
+	return f.Hits(ref)
 }
 
 // Overhead implements container.Runtime. It always returns 0.

@@ -2,6 +2,7 @@ package process
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,27 +12,17 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.
 const cgroupRemoveTimeout = 2 * time.Second
 
-// enforceable returns a copy of the limits. In the copy, a limit is zero if its cgroup controller is unavailable.
-func (r *Runtime) enforceable(l container.Limits) cgroup.Limits {
-	out := cgroup.Limits(l)
-	for controller, value := range map[string]*int64{cgroup.CPU: &out.MilliCPU, cgroup.Memory: &out.MemoryBytes, cgroup.PIDs: &out.PIDs} {
-		if r.cfg.Cgroups.Available(controller) != nil {
-			*value = 0
-		}
-	}
-	return out
-}
-
 func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
 	if !r.usesCgroups() {
 		return nil
 	}
-	_, err := r.cfg.Cgroups.MakePod(cgroupName(p), r.enforceable(l))
+	_, err := r.cfg.Cgroups.MakePod(cgroupName(p), r.cfg.Cgroups.Enforceable(cgroup.Limits(l)))
 	return err
 }
 
@@ -47,7 +38,10 @@ func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cf
 	if !r.usesCgroups() {
 		return nil
 	}
-	g, err := r.cfg.Cgroups.Pod(cgroupName(p)).MakeChild(c.Name, r.enforceable(c.Limits))
+	g, err := r.cfg.Cgroups.Pod(cgroupName(p)).MakeChild(c.Name, r.cfg.Cgroups.Enforceable(cgroup.Limits(c.Limits)))
+	if err == nil {
+		err = g.SetOOMGroup()
+	}
 	if err != nil {
 		return err
 	}
@@ -56,6 +50,31 @@ func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cf
 		cfg.Mounts = append(cgroupMounts(g), cfg.Mounts...)
 	}
 	return nil
+}
+
+// LimitHits implements container.Runtime. It reads the cgroups, and the state that the supervisor has last reported.
+func (r *Runtime) LimitHits(ref container.PodRef) map[container.LimitHit]int64 {
+	p := r.lookup(ref.UID)
+	if p == nil || p.ref != ref {
+		return nil
+	}
+	p.mu.Lock()
+	containers := p.cached
+	p.mu.Unlock()
+	var g cgroup.Group
+	if r.usesCgroups() {
+		g = r.cfg.Cgroups.Pod(cgroupName(p))
+	}
+	forks := container.LimitHit{Reason: spec.ReasonPIDLimitReached}
+	hits := map[container.LimitHit]int64{forks: g.RefusedForks()}
+	for _, c := range containers {
+		own := g.Child(c.Name)
+		hits[forks] += own.RefusedForks()
+		hits[container.LimitHit{Container: c.Name, Reason: spec.ReasonOOMKilled}] = own.OOMKills()
+		hits[container.LimitHit{Container: c.Name, Reason: spec.ReasonLogThrottled}] = c.LogThrottled.Unix()
+	}
+	maps.DeleteFunc(hits, func(_ container.LimitHit, mark int64) bool { return mark <= 0 })
+	return hits
 }
 
 // cgroupMounts returns read-only mounts of a container's own cgroups. Java, Go and .NET read their limits from these.

@@ -77,7 +77,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	cfg := supervisor.StartConfig{
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
 		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
-		Hidden: c.Hidden, StopSignal: c.StopSignal, FallbackToLogs: c.FallbackToLogs,
+		Hidden: c.Hidden, StopSignal: c.StopSignal, FallbackToLogs: c.FallbackToLogs, OOMScoreAdj: c.OOMScoreAdj,
 	}
 	var err error
 	if cfg.Image, err = r.image(p, c); err != nil {

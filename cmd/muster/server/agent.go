@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/internal/config"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -70,6 +71,7 @@ type agentFlags struct {
 	hostUsers, hostGroups    []int64
 	requireImage, metadata   bool
 	podPIDs                  int64
+	systemReserved           []string
 	probeCPUWarning          int
 	probeHistoryMiB          int
 	shutdownGrace            time.Duration
@@ -97,7 +99,10 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.Int64SliceVar(&s.hostGroups, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")
 	f.BoolVar(&s.requireImage, "require-image", false, "refuse containers without an image")
 	f.BoolVar(&s.metadata, "allow-cloud-metadata", false, "let pods with their own network reach a cloud's metadata service")
-	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "maximum processes and threads per pod (needs cgroups); 0 means no limit")
+	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192,
+		"maximum processes and threads per pod (needs cgroups), up to half of what all pods may have; 0 means no limit")
+	f.StringSliceVar(&s.systemReserved, "system-reserved", nil, "cpu, memory and pid that pods can't have, such as memory=1Gi,pid=4000 "+
+		"(default: no cpu; 256Mi of memory and 2048 pids, each plus 5% of the node and at most half of it)")
 	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10,
 		fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; "+
 			"0 disables it", agent.MaxProbeCPUWarningPercent))
@@ -177,6 +182,10 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 		if err != nil {
 			return err
 		}
+		reserved, err := manifest.ParseReserved(s.systemReserved)
+		if err != nil {
+			return cli.Usagef("--system-reserved %v", err)
+		}
 		program, err := os.Executable()
 		if err != nil {
 			return err
@@ -192,7 +201,7 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 			HostPortAllow: s.hostPorts, HostUserAllow: s.hostUsers, HostGroupAllow: s.hostGroups,
 			RequireImage: s.requireImage, AllowCloudMetadata: s.metadata,
 			PodPIDs: s.podPIDs, TimerSlack: slack, ProbeCPUWarning: s.probeCPUWarning, ProbeHistoryMiB: s.probeHistoryMiB,
-			Program: program, OpenMetrics: s.metricsAuth == "none", ShutdownGracePeriod: s.shutdownGrace, Log: log,
+			Program: program, OpenMetrics: s.metricsAuth == "none", ShutdownGracePeriod: s.shutdownGrace, SystemReserved: reserved, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

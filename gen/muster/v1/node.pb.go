@@ -272,8 +272,10 @@ type NodeFacts struct {
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	// The agent's built-in labels, such as kubernetes.io/hostname, and the labels given with --labels.
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The resources available to pods.
+	// The resources available to pods: the capacity without the agent's --system-reserved.
 	Allocatable *ResourceList `protobuf:"bytes,6,opt,name=allocatable,proto3" json:"allocatable,omitempty"`
+	// The resources of the machine. The memory is lower if a cgroup limits the agent or its pods.
+	Capacity *ResourceList `protobuf:"bytes,35,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The node's pod capacity, at most 1,000.
 	MaxPods int32 `protobuf:"varint,7,opt,name=max_pods,json=maxPods,proto3" json:"max_pods,omitempty"`
 	// The node's container runtimes. Only "process" exists.
@@ -399,6 +401,13 @@ func (x *NodeFacts) GetLabels() map[string]string {
 func (x *NodeFacts) GetAllocatable() *ResourceList {
 	if x != nil {
 		return x.Allocatable
+	}
+	return nil
+}
+
+func (x *NodeFacts) GetCapacity() *ResourceList {
+	if x != nil {
+		return x.Capacity
 	}
 	return nil
 }
@@ -1536,14 +1545,15 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd1\b\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x86\t\n" +
 	"\tNodeFacts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
 	"\x0egossip_address\x18\x03 \x01(\tR\rgossipAddress\x12!\n" +
 	"\fhttp_address\x18\x04 \x01(\tR\vhttpAddress\x128\n" +
 	"\x06labels\x18\x05 \x03(\v2 .muster.v1.NodeFacts.LabelsEntryR\x06labels\x129\n" +
-	"\vallocatable\x18\x06 \x01(\v2\x17.muster.v1.ResourceListR\vallocatable\x12\x19\n" +
+	"\vallocatable\x18\x06 \x01(\v2\x17.muster.v1.ResourceListR\vallocatable\x123\n" +
+	"\bcapacity\x18# \x01(\v2\x17.muster.v1.ResourceListR\bcapacity\x12\x19\n" +
 	"\bmax_pods\x18\a \x01(\x05R\amaxPods\x12\x1a\n" +
 	"\bruntimes\x18\b \x03(\tR\bruntimes\x12\x1c\n" +
 	"\tisolation\x18\t \x01(\tR\tisolation\x12\x16\n" +
@@ -1710,37 +1720,38 @@ var file_muster_v1_node_proto_depIdxs = []int32{
 	21, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
 	19, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
 	22, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
-	6,  // 7: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
-	4,  // 8: muster.v1.NodeFacts.reserved_ports:type_name -> muster.v1.ReservedPorts
-	5,  // 9: muster.v1.NodeFacts.host_policy:type_name -> muster.v1.HostPolicy
-	0,  // 10: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	23, // 11: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	2,  // 12: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	2,  // 13: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	24, // 14: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	2,  // 15: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	2,  // 16: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	2,  // 17: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	25, // 18: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 19: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	26, // 20: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	26, // 21: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	26, // 22: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	8,  // 23: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	10, // 24: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	12, // 25: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	14, // 26: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	16, // 27: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	9,  // 28: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	11, // 29: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	13, // 30: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	15, // 31: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	17, // 32: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	28, // [28:33] is the sub-list for method output_type
-	23, // [23:28] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	22, // 7: muster.v1.NodeFacts.capacity:type_name -> muster.v1.ResourceList
+	6,  // 8: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
+	4,  // 9: muster.v1.NodeFacts.reserved_ports:type_name -> muster.v1.ReservedPorts
+	5,  // 10: muster.v1.NodeFacts.host_policy:type_name -> muster.v1.HostPolicy
+	0,  // 11: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	23, // 12: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	2,  // 13: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	2,  // 14: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	24, // 15: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	2,  // 16: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	2,  // 17: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	2,  // 18: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	25, // 19: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	1,  // 20: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	26, // 21: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	26, // 22: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	26, // 23: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	8,  // 24: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	10, // 25: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	12, // 26: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	14, // 27: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	16, // 28: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	9,  // 29: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	11, // 30: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	13, // 31: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	15, // 32: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	17, // 33: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	29, // [29:34] is the sub-list for method output_type
+	24, // [24:29] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
