@@ -120,7 +120,7 @@ spec:
     image: %[2]s
     command: [httpd, -f, -p, "8080", -h, /etc]
     resources: {requests: {cpu: 100m, memory: 16Mi}}
-    livenessProbe: {exec: {command: [wget, -qO-, "http://127.0.0.1:8080/passwd"]}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 2}
+    livenessProbe: {exec: {command: [wget, -qO-, "127.0.0.1:8080/passwd"]}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 2}
 `, class, machineImage)
 }
 
