@@ -2,6 +2,7 @@ package probe
 
 import (
 	"bufio"
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -301,5 +302,26 @@ func TestNodeServerThatGreetsFirstSurvivesTCPProbes(t *testing.T) {
 	}
 	if line, err := out.ReadString('\n'); line != "survived\n" {
 		t.Errorf("the server printed %q, %v", line, err)
+	}
+}
+
+// lateBody ends normally, but only after the request's deadline.
+type lateBody struct{ done <-chan struct{} }
+
+func (b lateBody) Read([]byte) (int, error) { <-b.done; return 0, io.EOF }
+
+func (lateBody) RoundTrip(req *http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(lateBody{req.Context().Done()})}, nil
+}
+
+func TestABodyThatEndsBecauseOfTheTimeoutIsNoSuccess(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	req, err := request(ctx, &spec.HTTPAction{Scheme: "HTTP"}, "127.0.0.1", 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r := do(&http.Client{Transport: lateBody{}}, req); r.Outcome != spec.OutcomeFailure || !strings.Contains(r.Output, "stalled") {
+		t.Errorf("%v: %s", r.Outcome, r.Output)
 	}
 }

@@ -141,6 +141,9 @@ func do(client *http.Client, req *http.Request) Result {
 		return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
+	if err == nil { // the timeout sends FIN, and the server's reply to that looks like the end of a body without a length
+		err = req.Context().Err()
+	}
 	switch {
 	case err != nil && errors.Is(err, context.DeadlineExceeded):
 		return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))
