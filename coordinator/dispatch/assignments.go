@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -94,35 +92,20 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 	slices.SortFunc(set, func(a, b *agentv1.Assignment) int {
 		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
 	})
-	for first := true; first || len(set) > 0; first = false {
-		n := chunkLen(set)
+	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
+	err := sendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.HeldKey, more bool) error {
 		m := &agentv1.Assignments{
-			Revision: v.Revision(), Full: full, Assignments: set[:n], More: len(set) > n, SpareOthers: spare, RetainData: retain,
+			Revision: v.Revision(), Full: full, Assignments: chunk, Removed: removed, More: more, SpareOthers: spare, RetainData: retain,
 		}
-		if first {
-			m.Removed = removed
-		}
-		set = set[n:]
-		if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: m}}); err != nil {
-			return err
-		}
+		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: m}})
+	})
+	if err != nil {
+		return err
 	}
 	for i := range fresh {
 		d.deps.Delivered(fresh[i].UID, fresh[i].Epoch)
 	}
 	return nil
-}
-
-// chunkLen returns how many assignments from the start of the list fit in one message. The first assignment is always included,
-// whatever its size.
-func chunkLen(set []*agentv1.Assignment) int {
-	size := 0
-	for i, a := range set {
-		if size += proto.Size(a); i == maxChunkPods || i > 0 && size > maxChunkBytes {
-			return i
-		}
-	}
-	return len(set)
 }
 
 func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -21,42 +19,31 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 			used[k] = true
 		}
 	}
-	m := &agentv1.Configs{Full: full}
-	size := 0
-	flush := func(more bool) error {
-		m.More = more
-		if !full && len(m.GetObjects())+len(m.GetRemoved()) == 0 {
-			return nil
-		}
-		err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Configs{Configs: m}})
-		m, size = &agentv1.Configs{Full: full}, 0
-		return err
-	}
+	var removed []*agentv1.ConfigKey
 	for k := range s.sentConfigs {
 		if _, _, exists := lookupConfig(v, k); !used[k] || !exists {
 			delete(s.sentConfigs, k)
-			m.Removed = append(m.Removed, wire.ConfigKeyToProto(k))
+			removed = append(removed, wire.ConfigKeyToProto(k))
 		}
 	}
+	var changed []spec.ConfigKey
 	for k := range used {
-		values, revision, ok := lookupConfig(v, k)
-		if !ok || s.sentConfigs[k] == revision {
-			continue
+		if _, revision, ok := lookupConfig(v, k); ok && s.sentConfigs[k] != revision {
+			s.sentConfigs[k], changed = revision, append(changed, k)
 		}
-		s.sentConfigs[k] = revision
-		pb := &agentv1.ConfigObject{Key: wire.ConfigKeyToProto(k), Data: values()}
-		n := proto.Size(pb)
-		if size > 0 && size+n > maxChunkBytes {
-			if err := flush(true); err != nil {
-				return err
-			}
-		}
-		m.Objects, size = append(m.Objects, pb), size+n
 	}
-	slices.SortFunc(m.GetObjects(), func(a, b *agentv1.ConfigObject) int {
-		return cmp.Compare(wire.ConfigKeyFromProto(a.GetKey()).String(), wire.ConfigKeyFromProto(b.GetKey()).String())
+	if !full && len(changed)+len(removed) == 0 {
+		return nil
+	}
+	slices.SortFunc(changed, func(a, b spec.ConfigKey) int { return cmp.Compare(a.String(), b.String()) })
+	convert := func(k spec.ConfigKey) *agentv1.ConfigObject {
+		values, _, _ := lookupConfig(v, k)
+		return &agentv1.ConfigObject{Key: wire.ConfigKeyToProto(k), Data: values()}
+	}
+	return sendChunks(changed, removed, convert, func(chunk []*agentv1.ConfigObject, removed []*agentv1.ConfigKey, more bool) error {
+		m := &agentv1.Configs{Full: full, Objects: chunk, Removed: removed, More: more}
+		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Configs{Configs: m}})
 	})
-	return flush(false)
 }
 
 // lookupConfig returns the values and the revision of a ConfigMap or Secret. An unreadable object counts as missing.

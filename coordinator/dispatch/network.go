@@ -12,9 +12,6 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// nodesChunk is the maximum number of nodes in one Network message.
-const nodesChunk = 2000
-
 // routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
 
@@ -65,7 +62,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 	if n, _, ok := store.Get[*spec.NodeNetwork](v, store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
 		own = n.PodCIDR
 	}
-	var nodes []*agentv1.NetworkNode
+	var nodes []spec.NetworkNode
 	var removed []string
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		was, sent := s.sentNodes[name]
@@ -73,7 +70,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		case name == s.node || !ok && !sent || ok && sent && was == is:
 		case ok:
 			s.sentNodes[name] = is
-			nodes = append(nodes, wire.NetworkNodeToProto(is))
+			nodes = append(nodes, is)
 		default:
 			delete(s.sentNodes, name)
 			removed = append(removed, name)
@@ -83,23 +80,16 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		return nil
 	}
 	s.sentPodCIDR = own
-	for first := true; first || len(nodes)+len(removed) > 0; first = false {
-		n, r := min(nodesChunk, len(nodes)), min(nodesChunk, len(removed))
-		m := &agentv1.Network{
-			ClusterCidr: d.cfg.PodCIDR.String(), Full: full, Nodes: nodes[:n], Removed: removed[:r], More: len(nodes) > n || len(removed) > r,
-		}
+	return sendChunks(nodes, removed, wire.NetworkNodeToProto, func(chunk []*agentv1.NetworkNode, removed []string, more bool) error {
+		m := &agentv1.Network{ClusterCidr: d.cfg.PodCIDR.String(), Full: full, Nodes: chunk, Removed: removed, More: more}
 		for _, p := range d.cfg.AllowProbeHosts {
 			m.AllowProbeHosts = append(m.AllowProbeHosts, p.String())
 		}
 		if own.IsValid() {
 			m.PodCidr = own.String()
 		}
-		nodes, removed = nodes[n:], removed[r:]
-		if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Network{Network: m}}); err != nil {
-			return err
-		}
-	}
-	return nil
+		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Network{Network: m}})
+	})
 }
 
 // networkNode returns the route to a node's pods, or false if there is none.

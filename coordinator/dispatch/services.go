@@ -4,16 +4,12 @@ import (
 	"reflect"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/musterhq/muster/coordinator/endpoints"
 	"github.com/musterhq/muster/coordinator/fleet"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
-
-// maxChunkBytes is the size at which a list for an agent is split into several messages. A single object is never split.
-const maxChunkBytes = 1 << 20
 
 // drainDelay is the maximum delay between removing a pod from its Services and stopping the pod. During the delay, all nodes
 // update their forwarding rules, and cached DNS answers expire. So no request is lost, even if the program exits immediately on
@@ -43,38 +39,27 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 // Services, and must pass full=true.
 func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
-	m := &agentv1.Services{Full: full}
-	size := 0
-	flush := func(more bool) error {
-		m.More, m.Cidr = more, d.cfg.ServiceCIDR.String()
-		if !full && len(m.GetServices())+len(m.GetRemoved()) == 0 {
-			return nil
-		}
-		err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Services{Services: m}})
-		m, size = &agentv1.Services{Full: full}, 0
-		return err
-	}
+	var changed []spec.ObjectName
+	var removed []*agentv1.ObjectKey
 	for _, name := range names {
-		route := d.deps.Endpoints.Route(name)
-		if route == nil {
-			if _, sent := s.sentServices[name]; sent {
-				delete(s.sentServices, name)
-				m.Removed = append(m.Removed, &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name})
+		switch was, is := s.sentServices[name], d.deps.Endpoints.Route(name); {
+		case is != nil:
+			if s.sentServices[name] = is; !reflect.DeepEqual(was, is) {
+				changed = append(changed, name)
 			}
-			continue
+		case was != nil:
+			delete(s.sentServices, name)
+			removed = append(removed, &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name})
 		}
-		was := s.sentServices[name]
-		if s.sentServices[name] = route; reflect.DeepEqual(was, route) {
-			continue
-		}
-		pb := wire.NamedServiceToProto(name, route)
-		n := proto.Size(pb)
-		if size > 0 && size+n > maxChunkBytes {
-			if err := flush(true); err != nil {
-				return err
-			}
-		}
-		m.Services, size = append(m.Services, pb), size+n
 	}
-	return flush(false)
+	if !full && len(changed)+len(removed) == 0 {
+		return nil
+	}
+	convert := func(name spec.ObjectName) *agentv1.NamedService {
+		return wire.NamedServiceToProto(name, s.sentServices[name])
+	}
+	return sendChunks(changed, removed, convert, func(chunk []*agentv1.NamedService, removed []*agentv1.ObjectKey, more bool) error {
+		m := &agentv1.Services{Full: full, Cidr: d.cfg.ServiceCIDR.String(), Services: chunk, Removed: removed, More: more}
+		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Services{Services: m}})
+	})
 }

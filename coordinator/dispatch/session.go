@@ -37,8 +37,6 @@ const (
 	maxOpening = 64
 	// openSlotTimeout is the time after which a session that is slow to open no longer counts toward maxOpening.
 	openSlotTimeout = 2 * time.Second
-	// maxChunkPods limits the number of assignments in one message. The size limit maxChunkBytes also applies.
-	maxChunkPods = 200
 	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session sends the
 	// complete state again.
 	maxQueued = 256

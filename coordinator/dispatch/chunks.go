@@ -1,0 +1,27 @@
+package dispatch
+
+import "google.golang.org/protobuf/proto"
+
+// A list for an agent is split into messages of at most maxChunkObjects objects and maxChunkBytes bytes. A single object is never split.
+const maxChunkObjects, maxChunkBytes = 2000, 1 << 20
+
+// sendChunks converts the changed objects and passes them to send, in at least one chunk. The first chunk also carries all removed
+// keys, and more is false for the last chunk. Only one chunk is in memory at a time.
+func sendChunks[T, Key any, M proto.Message](
+	changed []T, removed []Key, convert func(T) M, send func(chunk []M, removed []Key, more bool) error,
+) error {
+	var chunk []M
+	size := 0
+	for _, object := range changed {
+		m := convert(object)
+		n := proto.Size(m)
+		if len(chunk) == maxChunkObjects || len(chunk) > 0 && size+n > maxChunkBytes {
+			if err := send(chunk, removed, true); err != nil {
+				return err
+			}
+			chunk, removed, size = nil, nil, 0
+		}
+		chunk, size = append(chunk, m), size+n
+	}
+	return send(chunk, removed, false)
+}
