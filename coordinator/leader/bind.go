@@ -23,7 +23,8 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 	}
 	budget, paced := len(candidates), t.plan.MovesPerSecond > 0
 	if paced {
-		budget, recheck = t.pace(now, v, candidates), now+100*time.Millisecond
+		budget, recheck = t.pacer.Budget(now, t.plan.MovesPerSecond), now+100*time.Millisecond
+		t.sortByUrgency(v, candidates)
 	}
 	var names []spec.ObjectName
 	var request []placement.Pod
@@ -68,7 +69,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		if c.from != "" {
 			budget--
 			if paced {
-				t.recentMoves = append(t.recentMoves, now)
+				t.pacer.Moved(now)
 			}
 		}
 		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
@@ -87,9 +88,8 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 	return recheck
 }
 
-// pace returns how many pods may move now under the rate limit. It also sorts the candidates so that urgent pods come first. A
-// pod is urgent if it has no owner, or if its Deployment has no ready pod.
-func (t *termState) pace(now time.Duration, v *store.View, candidates []candidate) int {
+// sortByUrgency puts the pods first that have no owner, or whose Deployment has no ready pod.
+func (t *termState) sortByUrgency(v *store.View, candidates []candidate) {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
 		if p.Owner != nil {
@@ -105,10 +105,6 @@ func (t *termState) pace(now time.Duration, v *store.View, candidates []candidat
 		return 1
 	}
 	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(urgent(a), urgent(b)) })
-	for len(t.recentMoves) > 0 && now-t.recentMoves[0] >= time.Second {
-		t.recentMoves = t.recentMoves[1:]
-	}
-	return max(0, t.plan.MovesPerSecond-len(t.recentMoves))
 }
 
 // choice is a pod together with the node that was chosen for it. The move field is nil unless the pod is moving from another node.

@@ -96,12 +96,7 @@ func mergeTxns(a, b store.Txn) store.Txn {
 
 // mayLeave reports whether the leader may bind or remove a pod now, without waiting for an agent to report it as stopped. The
 // caller must merge the returned transaction into its write.
-//
-// A bound pod may leave its node only if the node is lost. The timing depends on the pod:
-//
-//   - A fenced pod waits until the sealed lease has expired. The caller's write fails if the node has reopened the lease.
-//   - A fast pod leaves immediately. The store keeps a record of its old binding, because its processes may still be running.
-//   - A pod with a StayReason waits until a user accepts the risk of moving it.
+// A bound pod may leave only a lost node, and failover.Stranded decides when.
 func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok bool) {
 	if p.Binding == nil {
 		return extraTxn, true
@@ -113,19 +108,18 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
 	why := p.StayReason()
-	switch boundClass := p.Binding.Class; {
-	case boundClass == spec.Fenced && (why == "" || accepted || p.Deleting()):
+	switch (failover.Stranded{Class: p.Binding.Class, WantsToStay: why != "", Deleting: p.Deleting(), RiskAccepted: accepted}).Departure() {
+	case failover.AfterFence:
 		revision, ok := t.sealers[p.Node()].Expired(now)
-		extraTxn.If = []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}
-		return extraTxn, ok
-	case accepted:
+		return store.Txn{If: []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}}, ok
+	case failover.Overlapping:
+		return store.Txn{Then: keepOldBinding(p)}, true
+	case failover.Released:
 		return extraTxn, true
-	case why == "" || boundClass == spec.Fast && p.Deleting():
-		extraTxn.Then = keepOldBinding(p)
-		return extraTxn, true
-	}
-	if !p.Deleting() {
-		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
+	case failover.Stays:
+		if !p.Deleting() {
+			t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
+		}
 	}
 	return extraTxn, false
 }

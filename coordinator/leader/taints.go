@@ -2,16 +2,13 @@ package leader
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/internal/spec"
 )
-
-// maxToleration caps tolerationSeconds, so that the conversion to a time.Duration cannot overflow.
-const maxToleration = 100 * 365 * 24 * time.Hour
 
 // evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped
 // pods are then placed on other nodes. It returns the time at which it must run again.
@@ -22,11 +19,11 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 	taintedSince := map[int64]time.Duration{}
 	for _, n := range nodes {
 		// Failover handles the pods of lost nodes.
-		if n.User == nil || n.Verdict() == spec.VerdictLost || !slices.ContainsFunc(n.User.Taints, noExecute) {
+		if n.User == nil || n.Verdict() == spec.VerdictLost || len(n.User.Taints) == 0 {
 			continue
 		}
 		for _, p := range perNode[n.Name] {
-			taint, left, forever := tolerance(p.Spec.Tolerations, n.User.Taints)
+			taint, left, forever := placement.Tolerance(p.Spec.Tolerations, n.User.Taints)
 			if forever || p.Deleting() || p.Stop != nil || finished(p) {
 				continue
 			}
@@ -68,29 +65,4 @@ func (t *termState) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	t.deps.Log.Info("pod has to leave a tainted node", "pod", name.String(), "node", node, "taint", taint.String())
 	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "TaintEviction",
 		fmt.Sprintf("Evicted from %s because of the taint {%s}", node, taint))
-}
-
-func noExecute(t spec.Taint) bool { return t.Effect == spec.NoExecute }
-
-// tolerance finds the NoExecute taint that is tolerated for the shortest time. It returns the taint and how long it is tolerated.
-// As in Kubernetes, only the first toleration that matches a taint applies.
-func tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.Taint, left time.Duration, forever bool) {
-	left, forever = maxToleration, true
-	for _, has := range taints {
-		if !noExecute(has) {
-			continue
-		}
-		tolerated := time.Duration(0)
-		if i := slices.IndexFunc(tolerations, func(t spec.Toleration) bool { return t.Tolerates(&has) }); i >= 0 {
-			seconds := tolerations[i].Seconds
-			if seconds == nil {
-				continue
-			}
-			tolerated = time.Duration(min(max(*seconds, 0), int64(maxToleration/time.Second))) * time.Second
-		}
-		if forever || tolerated < left {
-			taint, left, forever = has, tolerated, false
-		}
-	}
-	return taint, left, forever
 }

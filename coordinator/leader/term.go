@@ -22,7 +22,7 @@ type termState struct {
 	sealers      map[string]*fence.Sealer
 	moves        map[int64]*failover.Move // moves in progress, keyed by the epoch of the new binding
 	leaving      map[spec.ObjectName]*failover.Move
-	recentMoves  []time.Duration // times of the rate-limited moves in the last second
+	pacer        failover.Pacer
 	checking     checkGroup
 	plan         failover.Plan
 	signals      []failover.Signals        // buffer that collectSignals reuses

@@ -1,0 +1,58 @@
+package failover
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Departure says when a pod may leave its lost node.
+type Departure uint8
+
+const (
+	// Stays means that the pod waits until its node returns, or until a user accepts the risk of a move.
+	Stays Departure = iota
+	// AfterFence means that the pod leaves when the node's sealed lease has expired, on condition that the lease is still sealed.
+	AfterFence
+	// Overlapping means that the pod leaves now. Its processes may still run, so the store must keep a record of its old binding.
+	Overlapping
+	// Released means that the pod leaves now, because a user has declared its old instance dead.
+	Released
+)
+
+// Stranded describes a pod that is bound to a lost node and has not finished.
+type Stranded struct {
+	// Class is the class with which the pod was bound. It decides whether the node's lease fences the pod.
+	Class spec.FailoverClass
+	// WantsToStay is true if the pod must not move unasked.
+	WantsToStay, Deleting bool
+	// RiskAccepted is true after "muster move --accept-risk".
+	RiskAccepted bool
+}
+
+// Departure returns when the pod may leave. A pod that was bound as fenced never leaves before the fence, whatever a user accepts.
+func (p Stranded) Departure() Departure {
+	switch {
+	case p.Class == spec.Fenced && (!p.WantsToStay || p.RiskAccepted || p.Deleting):
+		return AfterFence
+	case p.RiskAccepted:
+		return Released
+	case !p.WantsToStay || p.Class == spec.Fast && p.Deleting:
+		return Overlapping
+	}
+	return Stays
+}
+
+// Pacer keeps the rate of moves at or below Plan.MovesPerSecond. The zero value is ready to use.
+type Pacer struct{ recent []time.Duration }
+
+// Budget returns how many more pods may move now, given the moves of the last second.
+func (p *Pacer) Budget(now time.Duration, perSecond int) int {
+	for len(p.recent) > 0 && now-p.recent[0] >= time.Second {
+		p.recent = p.recent[1:]
+	}
+	return max(0, perSecond-len(p.recent))
+}
+
+// Moved counts one move.
+func (p *Pacer) Moved(now time.Duration) { p.recent = append(p.recent, now) }
