@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
-	"strconv"
 	"time"
+
+	"github.com/musterhq/muster/internal/version"
 )
 
 // Limits of a fleet test.
@@ -14,6 +14,87 @@ const (
 	MaxFleetAgents = 10_000
 	MaxFleetProbes = 1_000_000
 )
+
+// IngestResult is the result of an ingest test. Each measured value is the median of all runs. The JSON form always has the same keys.
+type IngestResult struct {
+	// Test is "ingest", or "fleet" in a FleetResult.
+	Test    string  `json:"test"`
+	Version string  `json:"version"`
+	Machine Machine `json:"machine"`
+	// ResultsPerSecond is the rate at which the coordinator received probe results from the simulated agents. It is based on the
+	// coordinator's own counter.
+	ResultsPerSecond float64 `json:"results_per_second"`
+	// Offered is the rate at which the simulated agents produced probe results.
+	Offered float64 `json:"offered_per_second"`
+	// CPU is the coordinator's CPU time per probe result, in µs. It covers the whole process, including the store and lease
+	// renewals. It is nil if unknown, for example because an external coordinator's metrics are unavailable.
+	CPU *float64 `json:"cpu_us_per_result"`
+	// Busy is the average number of CPUs that the coordinator used, or nil if unknown.
+	Busy *float64 `json:"busy_cores"`
+	// RSS is the coordinator's peak resident memory, or nil if unknown.
+	RSS *int64 `json:"rss_bytes"`
+	// Anon is the part of RSS that is not backed by files. It is nil for an external coordinator.
+	Anon *int64 `json:"anon_bytes"`
+	// ChangeToWatcher is the latency of a verdict change, from the agent to a watching client. It is nil if any run had no
+	// verdict changes.
+	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
+	// External describes a coordinator that was running before the test. It is nil if the test started the coordinator. If it is
+	// set, Machine describes only the agents' machine.
+	External *ExternalCoordinator `json:"given_coordinator"`
+	Cores    int                  `json:"cores"`
+	// CoordinatorCPUs lists the CPUs that the coordinator was pinned to.
+	CoordinatorCPUs []int   `json:"coordinator_cpus"`
+	Agents          int     `json:"agents"`
+	Pods            int     `json:"pods_per_agent"`
+	Probes          int     `json:"probes_per_pod"`
+	Period          float64 `json:"period_seconds"`
+	Duration        float64 `json:"duration_seconds"`
+	WarmUp          float64 `json:"warmup_seconds"`
+	// Saturated is true if the coordinator processed less than 95% of the results that the agents produced.
+	Saturated   bool        `json:"saturated"`
+	Seed        uint64      `json:"seed"`
+	Interrupted bool        `json:"interrupted"`
+	Runs        []IngestRun `json:"runs"`
+	// Spread contains the minimum and maximum of the main measurements across all runs. The key is the measurement's JSON name.
+	// The value is nil if the measurement is unknown.
+	Spread map[string]*Spread `json:"spread"`
+
+	// Series contains one sample per second, for the HTML report.
+	Series []IngestSample `json:"-"`
+	// Curve is the distribution of watch latency in the last steady-state run, for the HTML report.
+	Curve []Point `json:"-"`
+}
+
+// IngestRun contains the measurements from one run of an ingest test.
+type IngestRun struct {
+	ResultsPerSecond float64  `json:"results_per_second"`
+	Offered          float64  `json:"offered_per_second"`
+	CPU              *float64 `json:"cpu_us_per_result"`
+	RSS              *int64   `json:"rss_bytes"`
+	Duration         float64  `json:"duration_seconds"`
+}
+
+// WatcherLatency summarizes how long a changed probe verdict takes to reach a watching client, in ms. The field Changes counts
+// these changes over the whole test.
+type WatcherLatency struct {
+	P50     float64 `json:"p50"`
+	P99     float64 `json:"p99"`
+	Changes int64   `json:"changes"`
+}
+
+// latencyOf returns the median watch latency of the runs, or nil if a run had no verdict changes.
+func latencyOf(runs []ingestRun) *WatcherLatency {
+	all := int64(0)
+	for i := range runs {
+		if runs[i].Watcher.N == 0 {
+			return nil
+		}
+		all += runs[i].Watcher.N
+	}
+	return &WatcherLatency{
+		median(runs, func(r *ingestRun) float64 { return r.Watcher.P50 }), median(runs, func(r *ingestRun) float64 { return r.Watcher.P99 }), all,
+	}
+}
 
 // FleetResult is the result of a fleet test. Its JSON form always has the same keys. The steady state can be measured several
 // times, and the result contains the medians. The churn phase and the coordinator restart are measured only once.
@@ -101,6 +182,66 @@ func (t *FleetTest) Run(ctx context.Context, progress func(IngestProgress)) (*Fl
 	return t.fleetResult(o), err
 }
 
+func (r *ingestRun) rate() float64    { return float64(r.Ingested) / r.Seconds }
+func (r *ingestRun) offered() float64 { return float64(r.Offered) / r.Seconds }
+func (r *ingestRun) busy() *float64 {
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds)
+}
+
+func (r *ingestRun) cpu() *float64 {
+	if r.Ingested <= 0 {
+		return nil
+	}
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds*1e6/r.rate())
+}
+
+func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
+func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
+
+// ifKnown returns &value, or nil if raw is negative. A negative measurement means "unknown".
+func ifKnown[N int64 | time.Duration, T any](raw N, value T) *T {
+	if raw < 0 {
+		return nil
+	}
+	return &value
+}
+
+// knownMedian returns the median and the range of one measurement across all runs. Both are nil if the measurement is unknown in any run.
+func knownMedian[T int64 | float64](runs []ingestRun, of func(*ingestRun) *T) (*T, *Spread) {
+	for i := range runs {
+		if of(&runs[i]) == nil {
+			return nil, nil
+		}
+	}
+	m, s := median(runs, func(r *ingestRun) T { return *of(r) }), spreadOf(runs, func(r *ingestRun) float64 { return float64(*of(r)) })
+	return &m, &s
+}
+
+func (t *IngestTest) result(o *outcome) *IngestResult {
+	cfg, runs := &t.cfg, o.runs
+	r := &IngestResult{
+		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: median(runs, (*ingestRun).rate),
+		Offered:         median(runs, (*ingestRun).offered),
+		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
+		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
+		Duration: median(runs, func(r *ingestRun) float64 { return r.Seconds }),
+		WarmUp:   cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
+		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
+	}
+	rate, cpu := spreadOf(runs, (*ingestRun).rate), (*Spread)(nil)
+	r.CPU, cpu = knownMedian(runs, (*ingestRun).cpu)
+	r.Busy, _ = knownMedian(runs, (*ingestRun).busy)
+	r.RSS, _ = knownMedian(runs, (*ingestRun).rss)
+	r.Anon, _ = knownMedian(runs, (*ingestRun).anon)
+	r.Spread = map[string]*Spread{"results_per_second": &rate, "cpu_us_per_result": cpu}
+	r.Saturated = r.ResultsPerSecond < 0.95*r.Offered
+	for i := range runs {
+		at := &runs[i]
+		r.Runs = append(r.Runs, IngestRun{at.rate(), at.offered(), at.cpu(), at.rss(), at.Seconds})
+	}
+	return r
+}
+
 func msOf(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 func (r *ingestRun) writes() float64 { return float64(r.Writes) / r.Seconds }
@@ -156,54 +297,4 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 		fail(s.Wrong-s.Missing, "verdicts were wrong at the end")
 	}
 	return r
-}
-
-// Table returns the summary as rows of cells. The first row is the header.
-func (r *FleetResult) Table() [][]string {
-	rows := r.IngestResult.Table()
-	end := len(rows) - len(machineRows(&r.Machine, r.Version))
-	suffix := ""
-	if r.External != nil {
-		suffix = ", including other clients"
-	}
-	extra := [][]string{{"store writes", fmt.Sprintf("%.2f/s in the steady state%s", r.Writes, suffix), ""}}
-	add := func(name, format string, args ...any) {
-		extra = append(extra, []string{name, fmt.Sprintf(format, args...), ""})
-	}
-	if c := r.Churn; c != nil {
-		busy := "CPU usage " + unknownText
-		if c.CPUCores != nil {
-			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
-		}
-		add("churn", "%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
-			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled)
-		if c.RolloutTime != nil {
-			add("rollout", "%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime)
-		}
-		if c.MoveTime != nil {
-			add("nodes lost", "%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime)
-		}
-	}
-	if s := r.Restart; s != nil {
-		add("coordinator restart", "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
-			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck)
-		extra = append(extra,
-			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
-				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
-	}
-	if r.External != nil {
-		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
-	}
-	for _, f := range r.Failures {
-		add("failed", "%s", f)
-	}
-	add("note", "simulated agents don't gossip or run containers")
-	return slices.Concat(rows[:end], extra, rows[end:])
-}
-
-func correctText(after *float64) string {
-	if after == nil {
-		return "never all correct"
-	}
-	return fmt.Sprintf("correct after %.0fms", *after)
 }

@@ -8,13 +8,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"time"
 
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/version"
 )
 
 // Limits of IngestConfig.
@@ -69,94 +66,6 @@ type IngestProgress struct {
 	Activity  string
 	Run, Runs int
 	Sample    *IngestSample
-}
-
-// IngestResult is the result of an ingest test. Each measured value is the median of all runs. The JSON form always has the same keys.
-type IngestResult struct {
-	// Test is "ingest", or "fleet" in a FleetResult.
-	Test    string  `json:"test"`
-	Version string  `json:"version"`
-	Machine Machine `json:"machine"`
-	// ResultsPerSecond is the rate at which the coordinator received probe results from the simulated agents. It is based on the
-	// coordinator's own counter.
-	ResultsPerSecond float64 `json:"results_per_second"`
-	// Offered is the rate at which the simulated agents produced probe results.
-	Offered float64 `json:"offered_per_second"`
-	// CPU is the coordinator's CPU time per probe result, in µs. It covers the whole process, including the store and lease
-	// renewals. It is nil if unknown, for example because an external coordinator's metrics are unavailable.
-	CPU *float64 `json:"cpu_us_per_result"`
-	// Busy is the average number of CPUs that the coordinator used, or nil if unknown.
-	Busy *float64 `json:"busy_cores"`
-	// RSS is the coordinator's peak resident memory, or nil if unknown.
-	RSS *int64 `json:"rss_bytes"`
-	// Anon is the part of RSS that is not backed by files. It is nil for an external coordinator.
-	Anon *int64 `json:"anon_bytes"`
-	// ChangeToWatcher is the latency of a verdict change, from the agent to a watching client. It is nil if any run had no
-	// verdict changes.
-	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// External describes a coordinator that was running before the test. It is nil if the test started the coordinator. If it is
-	// set, Machine describes only the agents' machine.
-	External *ExternalCoordinator `json:"given_coordinator"`
-	Cores    int                  `json:"cores"`
-	// CoordinatorCPUs lists the CPUs that the coordinator was pinned to.
-	CoordinatorCPUs []int   `json:"coordinator_cpus"`
-	Agents          int     `json:"agents"`
-	Pods            int     `json:"pods_per_agent"`
-	Probes          int     `json:"probes_per_pod"`
-	Period          float64 `json:"period_seconds"`
-	Duration        float64 `json:"duration_seconds"`
-	WarmUp          float64 `json:"warmup_seconds"`
-	// Saturated is true if the coordinator processed less than 95% of the results that the agents produced.
-	Saturated   bool        `json:"saturated"`
-	Seed        uint64      `json:"seed"`
-	Interrupted bool        `json:"interrupted"`
-	Runs        []IngestRun `json:"runs"`
-	// Spread contains the minimum and maximum of the main measurements across all runs. The key is the measurement's JSON name.
-	// The value is nil if the measurement is unknown.
-	Spread map[string]*Spread `json:"spread"`
-
-	// Series contains one sample per second, for the HTML report.
-	Series []IngestSample `json:"-"`
-	// Curve is the distribution of watch latency in the last steady-state run, for the HTML report.
-	Curve []Point `json:"-"`
-}
-
-// WatcherLatency summarizes how long a changed probe verdict takes to reach a watching client, in ms. The field Changes counts
-// these changes over the whole test.
-type WatcherLatency struct {
-	P50     float64 `json:"p50"`
-	P99     float64 `json:"p99"`
-	Changes int64   `json:"changes"`
-}
-
-// latencyOf returns the median watch latency of the runs, or nil if a run had no verdict changes.
-func latencyOf(runs []ingestRun) *WatcherLatency {
-	all := int64(0)
-	for i := range runs {
-		if runs[i].Watcher.N == 0 {
-			return nil
-		}
-		all += runs[i].Watcher.N
-	}
-	return &WatcherLatency{
-		median(runs, func(r *ingestRun) float64 { return r.Watcher.P50 }), median(runs, func(r *ingestRun) float64 { return r.Watcher.P99 }), all,
-	}
-}
-
-func (l *WatcherLatency) text() string {
-	if l == nil {
-		return "not measured"
-	}
-	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
-}
-
-// IngestRun contains the measurements from one run of an ingest test.
-type IngestRun struct {
-	ResultsPerSecond float64  `json:"results_per_second"`
-	Offered          float64  `json:"offered_per_second"`
-	CPU              *float64 `json:"cpu_us_per_result"`
-	RSS              *int64   `json:"rss_bytes"`
-	Duration         float64  `json:"duration_seconds"`
 }
 
 // IngestTest sends probe results from simulated agents to a coordinator, and measures the cost of processing them. It can be run
@@ -404,118 +313,4 @@ func loadContext(config string) (clientconfig.Context, error) {
 		return clientconfig.Context{}, err
 	}
 	return conf.Context("")
-}
-
-func (r *ingestRun) rate() float64    { return float64(r.Ingested) / r.Seconds }
-func (r *ingestRun) offered() float64 { return float64(r.Offered) / r.Seconds }
-func (r *ingestRun) busy() *float64 {
-	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds)
-}
-
-func (r *ingestRun) cpu() *float64 {
-	if r.Ingested <= 0 {
-		return nil
-	}
-	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds*1e6/r.rate())
-}
-
-func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
-func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
-
-// ifKnown returns &value, or nil if raw is negative. A negative measurement means "unknown".
-func ifKnown[N int64 | time.Duration, T any](raw N, value T) *T {
-	if raw < 0 {
-		return nil
-	}
-	return &value
-}
-
-// knownMedian returns the median and the range of one measurement across all runs. Both are nil if the measurement is unknown in any run.
-func knownMedian[T int64 | float64](runs []ingestRun, of func(*ingestRun) *T) (*T, *Spread) {
-	for i := range runs {
-		if of(&runs[i]) == nil {
-			return nil, nil
-		}
-	}
-	m, s := median(runs, func(r *ingestRun) T { return *of(r) }), spreadOf(runs, func(r *ingestRun) float64 { return float64(*of(r)) })
-	return &m, &s
-}
-
-func (t *IngestTest) result(o *outcome) *IngestResult {
-	cfg, runs := &t.cfg, o.runs
-	r := &IngestResult{
-		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: median(runs, (*ingestRun).rate),
-		Offered:         median(runs, (*ingestRun).offered),
-		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
-		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
-		Duration: median(runs, func(r *ingestRun) float64 { return r.Seconds }),
-		WarmUp:   cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
-		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
-	}
-	rate, cpu := spreadOf(runs, (*ingestRun).rate), (*Spread)(nil)
-	r.CPU, cpu = knownMedian(runs, (*ingestRun).cpu)
-	r.Busy, _ = knownMedian(runs, (*ingestRun).busy)
-	r.RSS, _ = knownMedian(runs, (*ingestRun).rss)
-	r.Anon, _ = knownMedian(runs, (*ingestRun).anon)
-	r.Spread = map[string]*Spread{"results_per_second": &rate, "cpu_us_per_result": cpu}
-	r.Saturated = r.ResultsPerSecond < 0.95*r.Offered
-	for i := range runs {
-		at := &runs[i]
-		r.Runs = append(r.Runs, IngestRun{at.rate(), at.offered(), at.cpu(), at.rss(), at.Seconds})
-	}
-	return r
-}
-
-const unknownText = "unknown"
-
-// Table returns the summary as rows of cells. The first row is the header.
-func (r *IngestResult) Table() [][]string {
-	spread := func(key string) string {
-		if len(r.Runs) < 2 || r.Spread[key] == nil {
-			return ""
-		}
-		return fmt.Sprintf("%.1f to %.1f", r.Spread[key].Min, r.Spread[key].Max)
-	}
-	on := "unpinned"
-	switch {
-	case r.External != nil:
-		on = fmt.Sprintf("at %s, muster %s", r.External.Server, r.External.Version)
-	case r.Cores > 0:
-		on = fmt.Sprintf("pinned to CPUs %v", r.CoordinatorCPUs)
-	}
-	cpu, memory := unknownText, unknownText
-	if r.CPU != nil {
-		cpu = fmt.Sprintf("%.2fµs, %.2f CPUs in total", *r.CPU, *r.Busy)
-	}
-	if r.RSS != nil {
-		memory = fmt.Sprintf("%.1f MiB resident", float64(*r.RSS)/(1<<20))
-	}
-	if r.Anon != nil {
-		memory += fmt.Sprintf(", %.1f MiB anonymous", float64(*r.Anon)/(1<<20))
-	}
-	rows := [][]string{
-		{"FIGURE", "VALUE", "RUNS"},
-		{"test", fmt.Sprintf("%d agents × %d pods × %d probes, period %gs", r.Agents, r.Pods, r.Probes, r.Period), ""},
-		{"measured", fmt.Sprintf("%.1fs after a warm-up of %gs, coordinator %s", r.Duration, r.WarmUp, on), strconv.Itoa(len(r.Runs))},
-		{"results per second", fmt.Sprintf("%.0f of %.0f offered", r.ResultsPerSecond, r.Offered), spread("results_per_second")},
-		{"CPU per result", cpu, spread("cpu_us_per_result")},
-		{"watch latency", r.ChangeToWatcher.text(), ""},
-		{"memory", memory, ""},
-	}
-	if r.External != nil && r.External.Unmeasured != "" {
-		rows = append(rows, []string{"note", "the coordinator's CPU and memory usage are unknown: " + r.External.Unmeasured, ""})
-	}
-	if r.External != nil {
-		rows = append(rows, []string{"note", "usage includes the external coordinator's other work; the machine below ran the agents", ""})
-	}
-	if r.Cores >= r.Machine.CPUs {
-		rows = append(rows, []string{"note", sharedCPUNote, ""})
-	}
-	if r.Saturated {
-		rows = append(rows, []string{"note", "the coordinator did not ingest all offered results", ""})
-	}
-	if r.Interrupted {
-		rows = append(rows, []string{"note", "ended early", ""})
-	}
-	return slices.Concat(rows, machineRows(&r.Machine, r.Version))
 }
