@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/simhost"
-	"github.com/musterhq/muster/loadtest"
+	"github.com/musterhq/muster/loadtest/failover"
 )
 
 // loadtestFailover returns a "muster loadtest failover" command and its temporary directory.
@@ -33,9 +33,9 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 
 // forEachLossKind runs a test with a killed node and, if simulated hosts are supported, with a partitioned node.
 func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
-	for _, kind := range []string{loadtest.LossKill, loadtest.LossCut} {
+	for _, kind := range []string{failover.LossKill, failover.LossCut} {
 		t.Run(kind, func(t *testing.T) {
-			if err := simhost.CheckSupport(); err != nil && kind == loadtest.LossCut {
+			if err := simhost.CheckSupport(); err != nil && kind == failover.LossCut {
 				t.Skip(err)
 			}
 			test(t, kind)
@@ -72,7 +72,7 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	if err != nil {
 		t.Fatalf("%v: %s", err, &stderr)
 	}
-	var r loadtest.FailoverResult
+	var r failover.Result
 	if err := json.Unmarshal(out, &r); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	for _, m := range r.Losses[0].Moves {
 		// A fenced pod moves only after its 5 s lease expires. The last renewal was up to 1 s before the failure.
 		if m.To == r.Losses[0].Node || m.Bound <= 0 || m.Started < m.Bound || m.Ready < m.Bound ||
-			m.Class == loadtest.ClassFenced && m.Bound < 3500 {
+			m.Class == failover.ClassFenced && m.Bound < 3500 {
 			t.Errorf("implausible move: %+v", m)
 		}
 	}

@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
-
-	"github.com/musterhq/muster/loadtest"
 )
 
 // scrape is the subcommand that starts blackbox_exporter and sends it probe requests.
@@ -29,7 +27,7 @@ const (
 )
 
 func init() {
-	runtime.LockOSThread() // RunScraper must run on the main thread
+	runtime.LockOSThread() // runScraper must run on the main thread
 }
 
 func main() {
@@ -37,7 +35,7 @@ func main() {
 	defer cancel()
 	var err error
 	if len(os.Args) == 2 && os.Args[1] == scrape {
-		err = loadtest.RunScraper(ctx, os.Stdin, os.Stdout)
+		err = runScraper(ctx, os.Stdin, os.Stdout)
 	} else {
 		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	}
@@ -48,11 +46,11 @@ func main() {
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	cfg := loadtest.PeersConfig{
+	cfg := config{
 		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
 	}
 	quick, write, loads := false, "", []string{}
-	for _, l := range loadtest.DefaultLoads {
+	for _, l := range defaultLoads {
 		loads = append(loads, l.String())
 	}
 	f := pflag.NewFlagSet("peers", pflag.ContinueOnError)
@@ -79,7 +77,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		cfg.Rounds, cfg.Duration, write = quickRounds, quickDuration, ""
 	}
 	for _, text := range loads {
-		l, err := loadtest.ParseLoad(text)
+		l, err := parseLoad(text)
 		if err != nil {
 			return err
 		}
@@ -96,19 +94,19 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	cfg.ScrapeArgv = []string{program, scrape}
-	peers, err := loadtest.NewPeers(cfg)
+	peers, err := newComparison(cfg)
 	if err != nil {
 		return err
 	}
-	for name, why := range peers.Skipped() {
+	for name, why := range peers.result.Skipped {
 		fmt.Fprintf(stderr, "skipping %s: %s\n", name, why)
 	}
-	fmt.Fprintf(stderr, "this takes about %v\n", peers.EstimatedDuration().Round(10*time.Second))
-	result, err := peers.Run(ctx, func(p loadtest.PeersProgress) { fmt.Fprintln(stderr, p) })
+	fmt.Fprintf(stderr, "this takes about %v\n", peers.estimatedDuration().Round(10*time.Second))
+	result, err := peers.run(ctx, func(p progress) { fmt.Fprintln(stderr, p) })
 	if err != nil {
 		return err
 	}
-	table := result.Markdown(command(args))
+	table := result.markdown(command(args))
 	if write != "" {
 		document, err := withTable(write, table)
 		if err != nil {
@@ -128,7 +126,7 @@ func withTable(path, table string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if document, err = loadtest.Insert(document, table); err != nil {
+	if document, err = insert(document, table); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return document, nil

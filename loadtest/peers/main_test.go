@@ -1,12 +1,38 @@
 package main
 
 import (
+	"context"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/loadtest/probes"
 )
+
+// TestMain runs the tests. The tests also start this binary in place of muster, this command and blackbox_exporter.
+func TestMain(m *testing.M) {
+	ctx, args := context.Background(), strings.Join(os.Args[1:], " ")
+	var err error
+	switch {
+	case args == "loadtest engine":
+		err = probes.RunEngine(ctx, os.Stdin, os.Stdout)
+	case strings.HasPrefix(args, "loadtest target --kind "):
+		err = probes.RunTargets(ctx, []probes.Target{{Kind: os.Args[4]}}, os.Stdin, os.Stdout)
+	case args == scrape:
+		err = runScraper(ctx, os.Stdin, os.Stdout)
+	case args == "--version" || strings.HasPrefix(args, "--config.file"):
+		err = fakeExporter(os.Args[1:])
+	default:
+		os.Exit(m.Run())
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
 
 func TestCommandOmitsLocalPaths(t *testing.T) {
 	for want, args := range map[string]string{

@@ -13,11 +13,11 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/internal/simhost"
-	"github.com/musterhq/muster/loadtest"
+	"github.com/musterhq/muster/loadtest/failover"
 )
 
 func failoverCommand(o *options) *cobra.Command {
-	cfg := loadtest.FailoverConfig{Agents: loadtest.MinFailoverAgents, Rounds: 5, Seed: 1}
+	cfg := failover.Config{Agents: failover.MinAgents, Rounds: 5, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "failover", Args: cobra.NoArgs, Short: "Measure how fast pods move off lost nodes",
 		Long: `Measure the downtime of pods whose node is lost. The test starts a temporary cluster like "muster dev" (lease and
@@ -40,35 +40,35 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	}
 	f := cmd.Flags()
 	f.IntVar(&cfg.Agents, "agents", cfg.Agents,
-		fmt.Sprintf("number of agents, %d to %d", loadtest.MinFailoverAgents, loadtest.MaxFailoverAgents))
+		fmt.Sprintf("number of agents, %d to %d", failover.MinAgents, failover.MaxAgents))
 	f.IntVar(&cfg.Pods, "pods", 0,
-		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", loadtest.MaxFailoverPods))
-	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", loadtest.MaxFailoverRounds))
+		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", failover.MaxPods))
+	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", failover.MaxRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
-		"kinds of loss: "+strings.Join(loadtest.LossKinds, ", ")+" (default: all; cut only as root)")
+		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	o.reportFlag(cmd)
 	o.outputFlag(cmd)
 	return cmd
 }
 
-func runFailover(cmd *cobra.Command, o *options, cfg loadtest.FailoverConfig) error {
+func runFailover(cmd *cobra.Command, o *options, cfg failover.Config) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
 	cfg.Argv, cfg.WriterArgv = []string{program, "loadtest", "machines"}, []string{program, "loadtest", "writer"}
 	cfg.Discard = dev.Discard
-	test, err := loadtest.NewFailover(cfg)
+	test, err := failover.New(cfg)
 	if err != nil {
 		return cli.Usage(err)
 	}
-	result, err := measure(cmd, o, test.Run, func(p loadtest.FailoverProgress) string {
+	result, err := measure(cmd, o, test.Run, func(p failover.Progress) string {
 		if p.Round == 0 {
 			return p.Activity
 		}
 		return bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Activity)
-	}, loadtest.ReportFailover)
+	})
 	if result == nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func machinesCommand(o *options) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return loadtest.RunFailoverCluster(ctx, in, out, func(dir string, agents int, hosts bool, log io.Writer) (loadtest.Machines, error) {
+		return failover.RunCluster(ctx, in, out, func(dir string, agents int, hosts bool, log io.Writer) (failover.Machines, error) {
 			cfg := dev.Config{Program: program, Dir: dir, Nodes: agents}
 			if hosts {
 				cfg.Host = []string{program, "loadtest", "host"}
@@ -117,7 +117,7 @@ func writerCommand(env cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "writer DIR", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return loadtest.RunWriter(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
+			return failover.RunWriter(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
 		},
 	}
 }

@@ -1,4 +1,4 @@
-// Package load implements "muster loadtest": its flags, progress line and output. Package loadtest does the measuring.
+// Package load implements "muster loadtest": its flags, progress line and output. The packages in loadtest/ do the measuring.
 // Hidden subcommands are the child processes that the tests start.
 package load
 
@@ -14,7 +14,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/tuning"
-	"github.com/musterhq/muster/loadtest"
+	"github.com/musterhq/muster/loadtest/fleet"
+	"github.com/musterhq/muster/loadtest/probes"
 )
 
 // Command returns "muster loadtest".
@@ -25,11 +26,11 @@ func Command(env cli.Env) *cobra.Command {
 		childCommand(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			tuning.ReduceGCPercent(o.env) // same tuning as in an agent
 			tuning.RaiseTimerSlack(o.env)
-			return loadtest.RunEngine(ctx, in, out)
+			return probes.RunEngine(ctx, in, out)
 		}),
 		childCommand(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			return loadtest.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.env})
-		}), childCommand(o.env, "agents", loadtest.RunAgents))
+			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.env})
+		}), childCommand(o.env, "agents", fleet.RunAgents))
 	c.AddCommand(failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(o.env))
 	return c
 }

@@ -14,11 +14,12 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server"
-	"github.com/musterhq/muster/loadtest"
+	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/loadtest/probes"
 )
 
 func probesCommand(o *options) *cobra.Command {
-	cfg := loadtest.Config{Kind: loadtest.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1,
+	cfg := probes.Config{Kind: probes.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1,
 		SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
 	var address string
 	cmd := &cobra.Command{
@@ -42,19 +43,19 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 	}
 	f := cmd.Flags()
 	f.StringVar(&cfg.Kind, "kind", cfg.Kind,
-		"probe handler: "+strings.Join(loadtest.Kinds, ", ")+" (exec runs \"true\" in real pods and needs root)")
+		"probe handler: "+strings.Join(probes.Kinds, ", ")+" (exec runs \"true\" in real pods and needs root)")
 	f.IntVar(&cfg.Targets, "targets", 0,
-		fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", loadtest.MaxTargets))
+		fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", probes.MaxTargets))
 	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h; 0 runs a closed loop")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 100ms to 24h")
 	f.DurationVar(&cfg.Warmup, "warmup", -1, "warm-up time, 0 to 24h; negative means one period plus 2s")
 	f.IntVar(&cfg.Cores, "cores", 0, "pin the engine to this many CPUs and the targets to the others; 0 disables pinning")
 	f.StringVar(&address, "address", "", "probe an existing server at IP:PORT; in 127.0.0.0/8, each further probe uses the next address")
-	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", loadtest.MaxRuns))
+	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
 	f.IntVar(&cfg.Slow, "slow", 0, "percentage of HTTP probes whose target responds late, 0 to 100")
 	f.IntVar(&cfg.Failing, "failing", 0, "percentage of HTTP probes whose target responds with status 500, 0 to 100")
 	f.DurationVar(&cfg.SlowBy, "slow-by", cfg.SlowBy, "response delay of the --slow targets, 0 to 1m")
-	f.IntVar(&cfg.Body, "body", cfg.Body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", loadtest.MaxBody))
+	f.IntVar(&cfg.Body, "body", cfg.Body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", probes.MaxBody))
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	o.reportFlag(cmd)
 	f.StringVar(&cfg.Profile, "profile", "", "write a CPU profile of the last run's engine to this file, for go tool pprof")
@@ -73,7 +74,7 @@ func targetAddress(text string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), nil
 }
 
-func runProbes(cmd *cobra.Command, o *options, cfg loadtest.Config, address string) (err error) {
+func runProbes(cmd *cobra.Command, o *options, cfg probes.Config, address string) (err error) {
 	if cfg.Address, err = targetAddress(address); err != nil {
 		return err
 	}
@@ -83,9 +84,9 @@ func runProbes(cmd *cobra.Command, o *options, cfg loadtest.Config, address stri
 	}
 	cfg.EngineArgv, cfg.TargetArgv = []string{program, "loadtest", "engine"}, []string{program, "loadtest", "target"}
 	cfg.Supervisor = []string{program, server.SupervisorCommand().Use}
-	test, err := loadtest.New(cfg)
+	test, err := probes.New(cfg)
 	switch {
-	case errors.Is(err, loadtest.ErrUnsupported):
+	case errors.Is(err, harness.ErrUnsupported):
 		return fmt.Errorf("loadtest probes --kind %s: %w: run it as root", cfg.Kind, err)
 	case err != nil:
 		return cli.Usage(err)
@@ -93,14 +94,14 @@ func runProbes(cmd *cobra.Command, o *options, cfg loadtest.Config, address stri
 	if err := checkWritable(cfg.Profile); err != nil {
 		return fmt.Errorf("write the profile: %w", err)
 	}
-	_, err = measure(cmd, o, test.Run, func(p loadtest.Progress) string {
+	_, err = measure(cmd, o, test.Run, func(p probes.Progress) string {
 		return bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + probesProgress(p)
-	}, loadtest.Report)
+	})
 	return err
 }
 
 // probesProgress returns the progress line of the probes test.
-func probesProgress(p loadtest.Progress) string {
+func probesProgress(p probes.Progress) string {
 	s := p.Sample
 	phase := "measuring"
 	if s.WarmUp {
@@ -111,42 +112,42 @@ func probesProgress(p loadtest.Progress) string {
 }
 
 func targetCommand(o *options) *cobra.Command {
-	kinds, port, delay, body, driven := loadtest.TargetKinds, 0, 250*time.Millisecond, 3, false
+	kinds, port, delay, body, driven := probes.TargetKinds, 0, 250*time.Millisecond, 3, false
 	cmd := &cobra.Command{
 		Use: "target", Args: cobra.NoArgs, Short: "Run servers for probes to check",
 		Long: `Serve probe requests on all addresses of 127.0.0.0/8 until stopped, and print the address of each kind of server.
 Other machines cannot connect. Kind slow responds to HTTP after --delay, and kind failing with status 500.`,
 		Example: "  muster loadtest target --kind http --port 8080\n  muster loadtest probes --address 127.0.0.1:8080",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var targets []loadtest.Target
+			var targets []probes.Target
 			for i, k := range kinds {
-				if !slices.Contains(loadtest.TargetKinds, k) || slices.Contains(kinds[:i], k) {
-					return cli.Usagef("--kind %s: want one of %s, without duplicates", k, strings.Join(loadtest.TargetKinds, ", "))
+				if !slices.Contains(probes.TargetKinds, k) || slices.Contains(kinds[:i], k) {
+					return cli.Usagef("--kind %s: want one of %s, without duplicates", k, strings.Join(probes.TargetKinds, ", "))
 				}
-				targets = append(targets, loadtest.Target{Kind: k, Port: port, Delay: delay, Body: body})
+				targets = append(targets, probes.Target{Kind: k, Port: port, Delay: delay, Body: body})
 			}
 			switch {
 			case len(targets) == 0:
-				return cli.Usagef("--kind: want at least one of %s", strings.Join(loadtest.TargetKinds, ", "))
+				return cli.Usagef("--kind: want at least one of %s", strings.Join(probes.TargetKinds, ", "))
 			case port < 0 || port > 65535:
 				return cli.Usagef("--port %d: must be 0 to 65535", port)
 			case port != 0 && len(targets) > 1:
 				return cli.Usagef("--port requires a single --kind")
-			case delay < 0 || delay > loadtest.MaxDelay:
-				return cli.Usagef("--delay %v: must be 0 to %v", delay, loadtest.MaxDelay)
-			case body < 0 || body > loadtest.MaxBody:
-				return cli.Usagef("--body %d: must be 0 to %d", body, loadtest.MaxBody)
+			case delay < 0 || delay > probes.MaxDelay:
+				return cli.Usagef("--delay %v: must be 0 to %v", delay, probes.MaxDelay)
+			case body < 0 || body > probes.MaxBody:
+				return cli.Usagef("--body %d: must be 0 to %d", body, probes.MaxBody)
 			}
 			if driven {
-				return loadtest.RunTargets(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
+				return probes.RunTargets(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
 			}
-			return loadtest.Serve(cmd.Context(), targets, func(all []*loadtest.Listening) error { return showPorts(o, all) })
+			return probes.Serve(cmd.Context(), targets, func(all []*probes.Listening) error { return showPorts(o, all) })
 		},
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&kinds, "kind", kinds, "kinds of servers to run")
 	f.IntVar(&port, "port", 0, "port to listen on, for a single --kind; 0 picks a free port")
-	f.IntVar(&body, "body", body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", loadtest.MaxBody))
+	f.IntVar(&body, "body", body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", probes.MaxBody))
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
 	o.outputFlag(cmd)
@@ -154,7 +155,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 }
 
 // showPorts prints the ports on which the servers of "muster loadtest target" listen.
-func showPorts(o *options, all []*loadtest.Listening) error {
+func showPorts(o *options, all []*probes.Listening) error {
 	ports, rows := map[string]int{}, [][]string{{"KIND", "ADDRESS"}}
 	for _, l := range all {
 		ports[l.Kind] = l.Port

@@ -22,12 +22,13 @@ import (
 type result[R any] interface {
 	*R
 	Table() [][]string
+	Report(io.Writer) error
 }
 
 // measure runs a load test and shows its progress. It then writes the --report file and prints the result. If the test fails or
 // is interrupted, measure may return a partial result together with the error.
 func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(context.Context, func(P)) (PR, error),
-	progress func(P) string, report func(io.Writer, PR) error) (PR, error) {
+	progress func(P) string) (PR, error) {
 	if err := checkWritable(o.report); err != nil {
 		return nil, fmt.Errorf("write the report: %w", err)
 	}
@@ -42,7 +43,7 @@ func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(co
 	}
 	if o.report != "" { // write the report first, because printing to a closed stdout terminates the process
 		var page bytes.Buffer
-		reportErr := report(&page, r)
+		reportErr := r.Report(&page)
 		if reportErr == nil {
 			reportErr = replace(o.report, page.Bytes())
 		}

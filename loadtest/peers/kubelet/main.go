@@ -35,7 +35,7 @@ import (
 
 const maxTargets = 200_000
 
-// job describes the probes. It mirrors peerJob in package loadtest.
+// job describes the probes. It mirrors peerJob in loadtest/peers.
 type job struct {
 	// Kind is http or tcp.
 	Kind string

@@ -1,0 +1,543 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+const (
+	// leaseTTL is the coordinator's lease TTL in a failover test. Every implementation of Machines must use this value.
+	leaseTTL = 5 * time.Second
+	// readyTimeout is how long the test waits for all nodes and pods to become Ready.
+	readyTimeout = 2 * time.Minute
+	// moveTimeout is how long the test waits for the pods of a lost node to become Ready on other nodes.
+	moveTimeout = time.Minute
+	// podBatchSize is how many pods of each failover class the test starts at a time.
+	podBatchSize = 5
+	// staleWriteWindow is how long the test waits after a node has recovered, to detect old pod instances that still run there. It
+	// must exceed slowWriteInterval, the interval at which a running instance appends a line to a file.
+	staleWriteWindow = 500 * time.Millisecond
+	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
+	pollInterval = 10 * time.Millisecond
+)
+
+// Machines is a local cluster that supports fault injection. Its nodes are named node-1, node-2 and so on.
+type Machines interface {
+	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The Stop method closes the connection.
+	Start(ctx context.Context) (*grpc.ClientConn, error)
+	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires a network
+	// namespace per node.
+	Kill(ctx context.Context, node string, onFault func()) error
+	Hang(ctx context.Context, node string, onFault func()) error
+	Cut(ctx context.Context, node string, onFault func()) error
+	// Boot undoes Kill, Wake undoes Hang, Heal undoes Cut.
+	Boot(node string) error
+	Wake(node string) error
+	Heal(node string) error
+	// RestartExited restarts agents that exited unexpectedly.
+	RestartExited() error
+	// Stop shuts the cluster down. It may be called after Start has failed.
+	Stop(ctx context.Context) error
+}
+
+// job is the input of RunCluster.
+type job struct {
+	Config
+	// Dir is the data directory of the cluster.
+	Dir string
+}
+
+// message is one line of RunCluster's output: either progress or the result of a round.
+type message struct {
+	Activity string `json:",omitempty"`
+	Round    int    `json:",omitempty"`
+	Loss     *Loss  `json:",omitempty"`
+}
+
+// needsHosts reports whether any of the faults requires a network namespace per node.
+func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
+
+// RunCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
+// input is closed, it stops the cluster and removes the cluster's directory.
+func RunCluster(
+	ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error),
+	discard func(context.Context, string) error,
+) (err error) {
+	pipe := make(chan os.Signal, 1)
+	// Catch SIGPIPE, so that this process can still remove the cluster after the parent has exited. Do not use signal.Ignore,
+	// because child processes would inherit that setting.
+	signal.Notify(pipe, syscall.SIGPIPE)
+	var j job
+	ctx, cancel, _, err := harness.ReadJob(ctx, in, &j)
+	if err != nil {
+		return err
+	}
+	defer cancel()
+	defer func() { err = errors.Join(err, discard(ctx, j.Dir)) }()
+	log := &harness.TailBuffer{}
+	m, err := machines(j.Dir, j.Agents, needsHosts(j.Kinds), log)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, m.Stop(ctx)) }()
+	enc := json.NewEncoder(out)
+	f := &failover{
+		job: &j, machines: m, send: func(s message) error { return enc.Encode(s) },
+		pods: map[string]*watchedPod{}, nodes: map[string]*musterv1.Node{},
+	}
+	busy, err := harness.TrackUtilization()
+	if err != nil {
+		return err
+	}
+	err = f.run(ctx)
+	if err == nil || ctx.Err() != nil {
+		return nil //nolint:nilerr // an interruption is not a failure
+	}
+	why := ""
+	if used, unknown := busy(); unknown == nil && used > overloadThreshold {
+		why = fmt.Sprintf("; CPU usage was %.0f%%, so this machine may be too small or too busy for %d agents", 100*used, j.Agents)
+	}
+	tail := log.String() // shortened below, because the parent process keeps only the last 4 KiB of stderr
+	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, tail[max(0, len(tail)-2048):])
+}
+
+// watchedPod combines a pod's state in the API with its journal, the file to which the pod periodically writes.
+type watchedPod struct {
+	name, class, node string
+	epoch             int64
+	ready             bool
+	// boundAt is when the test first saw the pod's current binding, on the monotonic clock.
+	boundAt time.Duration
+	// readyAt is when the test first saw the pod Ready on its current node, on the monotonic clock. It is 0 until then.
+	readyAt time.Duration
+	journal journal
+}
+
+// failover is the state of a running failover test.
+type failover struct {
+	job      *job
+	machines Machines
+	send     func(message) error
+	conn     *grpc.ClientConn
+
+	mu sync.Mutex
+	// pods is keyed by UID.
+	pods  map[string]*watchedPod
+	nodes map[string]*musterv1.Node
+	// lost is the name of the node that fails in this round.
+	lost string
+	// detectedAt is when the API first showed the lost node as not Ready, on the monotonic clock. It is 0 until then.
+	detectedAt time.Duration
+	// doubled counts how often two instances of a fenced pod ran at the same time, in all completed rounds.
+	doubled int
+}
+
+func (f *failover) journalDir() string { return filepath.Join(f.job.Dir, "writers") }
+
+func (f *failover) run(ctx context.Context) error {
+	if err := os.Chmod(f.job.Dir, 0o711); err != nil { //nolint:gosec // pods must traverse the directory
+		return err
+	}
+	if err := os.Mkdir(f.journalDir(), 0o777); err != nil { //nolint:gosec // any user's pod may write
+		return err
+	}
+	if err := os.Chmod(f.journalDir(), 0o777); err != nil { //nolint:gosec // overrides the umask
+		return err
+	}
+	if err := f.send(message{Activity: fmt.Sprintf("starting %d agents", f.job.Agents)}); err != nil {
+		return err
+	}
+	var err error
+	if f.conn, err = f.machines.Start(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return f.watchNodes(ctx) })
+	g.Go(func() error { return f.watchPods(ctx) })
+	g.Go(func() error {
+		defer cancel()
+		return f.measure(ctx)
+	})
+	return g.Wait()
+}
+
+func (f *failover) measure(ctx context.Context) error {
+	if err := f.send(message{Activity: fmt.Sprintf("starting %d pods", 2*f.job.Pods)}); err != nil {
+		return err
+	}
+	for n := 0; n < f.job.Pods; {
+		first := n
+		n = min(n+podBatchSize, f.job.Pods)
+		if err := f.createPods(ctx, first, n); err != nil {
+			return err
+		}
+		if err := f.waitReady(ctx, n); err != nil {
+			return err
+		}
+	}
+	r := rand.New(rand.NewPCG(f.job.Seed, 0)) //nolint:gosec // must be reproducible
+	round := 0
+	for range f.job.Rounds {
+		for _, kind := range f.job.Kinds {
+			round++
+			loss, err := f.round(ctx, r, round, kind)
+			if err != nil {
+				return fmt.Errorf("round %d: %w", round, err)
+			}
+			if err := f.send(message{Loss: loss}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// podSpec returns the spec that all pods of the test share.
+func (f *failover) podSpec() spec.PodSpec {
+	// Mount the program into the pod. It may be in the node's /tmp, which pods cannot see otherwise.
+	program := f.job.WriterArgv[0]
+	return spec.PodSpec{
+		Containers: []spec.Container{{
+			Name: "writer", Command: append(slices.Clone(f.job.WriterArgv), f.journalDir()),
+			Mounts: []spec.Mount{{Volume: "writers", Path: f.journalDir()}, {Volume: "program", Path: program}},
+		}},
+		Volumes: []spec.Volume{
+			{Name: "writers", HostPath: f.journalDir(), HostPathType: "Directory"},
+			{Name: "program", HostPath: program, HostPathType: "File"},
+		},
+		TerminationGrace: time.Second,
+	}
+}
+
+// createPods adds pods until the failover classes "fast" and "fenced" have n pods each. The argument first is the number of pods
+// that each class already has.
+func (f *failover) createPods(ctx context.Context, first, n int) error {
+	labels := map[string]string{"app": "fast"}
+	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
+		Meta: spec.Meta{Namespace: "default", Name: "fast"},
+		Spec: spec.DeploymentSpec{
+			Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()},
+		},
+	})}
+	if _, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, request); err != nil {
+		return fmt.Errorf("create a Deployment: %w", err)
+	}
+	fenced := map[string]string{spec.AnnotationFailover: string(spec.Fenced)} // the nodes share the hostPath
+	for i := first; i < n; i++ {
+		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{
+			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}, Spec: f.podSpec(),
+		})})
+		if err != nil {
+			return fmt.Errorf("create a pod: %w", err)
+		}
+	}
+	return nil
+}
+
+func (f *failover) watchNodes(ctx context.Context) error {
+	stream, err := musterv1.NewNodeServiceClient(f.conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{})
+	for err == nil {
+		var r *musterv1.WatchNodesResponse
+		if r, err = stream.Recv(); err == nil && r.GetNode() != nil {
+			f.updateNode(r.GetNode(), monotonic())
+		}
+	}
+	return watchEnded(ctx, "nodes", err)
+}
+
+func (f *failover) watchPods(ctx context.Context) error {
+	stream, err := musterv1.NewPodServiceClient(f.conn).WatchPods(ctx, &musterv1.WatchPodsRequest{})
+	for err == nil {
+		var r *musterv1.WatchPodsResponse
+		if r, err = stream.Recv(); err == nil && r.GetPod() != nil {
+			f.updatePod(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, monotonic())
+		}
+	}
+	return watchEnded(ctx, "pods", err)
+}
+
+func watchEnded(ctx context.Context, what string, err error) error {
+	if ctx.Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("watch the %s: %w", what, err)
+}
+
+func (f *failover) updateNode(n *musterv1.Node, at time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	name := n.GetMeta().GetName()
+	f.nodes[name] = n
+	if name == f.lost && f.detectedAt == 0 && n.GetStatus().GetVerdict() != musterv1.NodeVerdict_NODE_VERDICT_READY {
+		f.detectedAt = at
+	}
+}
+
+func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	uid := p.GetMeta().GetUid()
+	if deleted {
+		delete(f.pods, uid)
+		return
+	}
+	w := f.pods[uid]
+	if w == nil {
+		w = &watchedPod{name: p.GetMeta().GetName(), class: ClassFenced, journal: journal{path: filepath.Join(f.journalDir(), uid)}}
+		if p.GetFailoverClass() == musterv1.FailoverClass_FAILOVER_CLASS_FAST {
+			w.class = ClassFast
+		}
+		f.pods[uid] = w
+	}
+	if p.GetEpoch() != w.epoch {
+		w.epoch, w.node, w.boundAt, w.readyAt = p.GetEpoch(), p.GetNode(), at, 0
+	}
+	w.ready = slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
+		return c.GetType() == "Ready" && c.GetStatus() == "True"
+	})
+	if w.ready && w.readyAt == 0 {
+		w.readyAt = at
+	}
+}
+
+// waitFor polls a condition with f.mu held. The callback returns "" if the condition is met, and otherwise describes what is
+// missing. An error from the callback ends the wait. After a timeout, the returned error includes the last description.
+func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
+	end := time.Now().Add(limit)
+	for {
+		f.mu.Lock()
+		pending, err := cond()
+		f.mu.Unlock()
+		switch {
+		case err != nil || pending == "":
+			return err
+		case time.Now().After(end):
+			why := ""
+			if s, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil && s.GetFrozen() {
+				why = "; failover is frozen: " + s.GetFrozenReason()
+			}
+			return fmt.Errorf("wait until %s: timed out after %v: %s%s", what, limit, pending, why)
+		case !wake.Sleep(ctx, pollInterval):
+			return ctx.Err()
+		}
+	}
+}
+
+// waitReady waits until all nodes are Ready. It also waits for the given number of Ready pods in each of the failover classes
+// "fast" and "fenced". Every pod must have shown that it is running, by writing to its journal file.
+func (f *failover) waitReady(ctx context.Context, pods int) error {
+	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
+		var pending []string
+		if err := f.machines.RestartExited(); err != nil {
+			return "", err
+		}
+		ready := 0
+		for name, n := range f.nodes {
+			if n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
+				ready++
+			} else {
+				pending = append(pending, "node "+name)
+			}
+		}
+		if ready < f.job.Agents {
+			pending = append(pending, fmt.Sprintf("%d of %d nodes are Ready", ready, f.job.Agents))
+		}
+		if len(f.pods) != 2*pods {
+			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
+		}
+		for _, p := range f.pods {
+			if len(pending) == 0 { // reading a file for every pod is expensive, so do it only if all checks so far have passed
+				if err := p.journal.read(); err != nil {
+					return "", err
+				}
+			}
+			if !p.ready || len(p.journal.seen) == 0 {
+				pending = append(pending, "pod "+p.name)
+			}
+		}
+		return strings.Join(pending, ", "), nil
+	})
+}
+
+// pickVictim returns a random node that has pods. It prefers nodes that have both fast and fenced pods.
+func (f *failover) pickVictim(r *rand.Rand) string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	classes := map[string]map[string]bool{}
+	for _, p := range f.pods {
+		if classes[p.node] == nil {
+			classes[p.node] = map[string]bool{}
+		}
+		classes[p.node][p.class] = true
+	}
+	most, nodes := 0, []string{}
+	for node, has := range classes {
+		if len(has) > most {
+			most, nodes = len(has), nil
+		}
+		if len(has) == most {
+			nodes = append(nodes, node)
+		}
+	}
+	slices.Sort(nodes) // sort, so that the same seed always picks the same node
+	return nodes[r.IntN(len(nodes))]
+}
+
+// speedUpWrites makes the pods of a node write to their journal files every fastWriteInterval, so that the test notices even a short
+// overlap of two instances. The pods keep this interval after a move. The returned function restores the normal interval.
+func (f *failover) speedUpWrites(node string) (restore func(), err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var files []string
+	for _, p := range f.pods {
+		if p.node == node {
+			files = append(files, p.journal.path+fastSuffix)
+			err = errors.Join(err, os.WriteFile(files[len(files)-1], nil, 0o644)) //nolint:gosec // pods may run as any user
+		}
+	}
+	return func() {
+		for _, file := range files {
+			os.Remove(file) // on failure, the file is removed with the test's directory
+		}
+	}, err
+}
+
+// round injects a fault into one node, measures how its pods move, and then restores the node.
+func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
+	node := f.pickVictim(r)
+	// Agents renew their lease every second. Inject the fault at a random point between two renewals.
+	if !wake.Sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
+		return nil, ctx.Err()
+	}
+	if err := f.send(message{Activity: kind + " " + node, Round: n}); err != nil {
+		return nil, err
+	}
+	var begun time.Duration
+	type moving struct {
+		*watchedPod
+		was     int64
+		doubled int
+		started time.Duration
+	}
+	var moves []*moving
+	onFault := func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for _, p := range f.pods {
+			if p.node == node {
+				p.journal.firstEntries = nil
+				moves = append(moves, &moving{watchedPod: p, was: p.epoch, doubled: len(p.journal.overlapping)})
+			}
+		}
+		f.lost, f.detectedAt, begun = node, 0, monotonic()
+	}
+	inject, undo := f.machines.Kill, f.machines.Boot
+	switch kind {
+	case LossHang:
+		inject, undo = f.machines.Hang, f.machines.Wake
+	case LossCut:
+		inject, undo = f.machines.Cut, f.machines.Heal
+	}
+	restore, err := f.speedUpWrites(node)
+	defer restore()
+	if err != nil {
+		return nil, err
+	}
+	busy, err := harness.TrackUtilization()
+	if err != nil {
+		return nil, err
+	}
+	if err := inject(ctx, node, onFault); err != nil {
+		return nil, fmt.Errorf("%s %s: %w", kind, node, err)
+	}
+	err = f.waitFor(ctx, moveTimeout, "the pods of "+node+" run elsewhere", func() (string, error) {
+		var pending []string
+		for _, m := range moves {
+			if err := m.journal.read(); err != nil {
+				return "", err
+			}
+			for _, b := range m.journal.firstEntries {
+				if b.epoch > m.was && m.started == 0 {
+					m.started = b.at
+				}
+			}
+			m.journal.firstEntries = nil
+			if m.epoch == m.was || m.started == 0 || !m.ready {
+				pending = append(pending, m.name)
+			}
+		}
+		if f.detectedAt == 0 {
+			pending = append(pending, node+" is still Ready")
+		}
+		return strings.Join(pending, ", "), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	since := func(at time.Duration) float64 { return float64(at-begun) / float64(time.Millisecond) }
+	loss := &Loss{Kind: kind, Node: node}
+	if loss.Busy, err = busy(); err != nil {
+		return nil, err
+	}
+	f.mu.Lock()
+	loss.Detected = since(f.detectedAt)
+	f.lost = ""
+	for _, m := range moves {
+		loss.Moves = append(loss.Moves, Move{
+			Pod: m.name, Class: m.class, To: m.node, Bound: since(m.boundAt), Started: since(m.started), Ready: since(m.readyAt),
+		})
+	}
+	f.mu.Unlock()
+	if err := undo(node); err != nil {
+		return nil, fmt.Errorf("restore %s: %w", node, err)
+	}
+	if err := f.waitReady(ctx, f.job.Pods); err != nil {
+		return nil, err
+	}
+	// Check whether old pod instances still run on the restored node. Every running instance regularly appends a line to a file, so
+	// wait long enough for such a line to appear.
+	if !wake.Sleep(ctx, staleWriteWindow) {
+		return nil, ctx.Err()
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	double := 0
+	for _, p := range f.pods {
+		if err := p.journal.read(); err != nil {
+			return nil, err
+		}
+		if p.class == ClassFenced {
+			double += len(p.journal.overlapping)
+		}
+	}
+	loss.Doubled, f.doubled = double-f.doubled, double
+	for i, m := range moves {
+		loss.Moves[i].Doubled = len(m.journal.overlapping) > m.doubled
+	}
+	slices.SortFunc(loss.Moves, func(a, b Move) int { return cmp.Compare(a.Pod, b.Pod) })
+	return loss, nil
+}

@@ -1,0 +1,146 @@
+// Package failover implements "muster loadtest failover". It injects faults into a real local cluster, and measures how quickly
+// pods move. A child process runs the cluster (RunCluster), and each pod writes a journal that shows when it ran (RunWriter).
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// Limits of Config.
+const (
+	MinAgents = 3
+	MaxAgents = 100
+	MaxPods   = 100
+	MaxRounds = 100
+)
+
+// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see simhost.CheckSupport.
+var LossKinds = []string{LossKill, LossHang, LossCut}
+
+// Config configures a Test.
+type Config struct {
+	// Agents is the number of nodes, from MinAgents to MaxAgents.
+	Agents int
+	// Pods is the number of pods in each of the failover classes "fast" and "fenced", from 1 to MaxPods. It defaults to
+	// the number of agents.
+	Pods int
+	// Rounds is the number of times that each kind of fault is injected, from 1 to MaxRounds.
+	Rounds int
+	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
+	Kinds []string
+	// Seed determines which nodes fail, and when.
+	Seed uint64
+	// Argv is the command line of the child process that runs the cluster. That program must call RunCluster.
+	Argv []string
+	// WriterArgv is the command line of the test's pods. That program must call RunWriter.
+	WriterArgv []string
+	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
+	Discard func(ctx context.Context, dir string) error `json:"-"`
+	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
+	TempDir string
+}
+
+// check validates the configuration and fills in defaults.
+func (c *Config) check() error {
+	if c.Pods == 0 {
+		c.Pods = c.Agents
+	}
+	for i, k := range c.Kinds {
+		if !slices.Contains(LossKinds, k) || slices.Contains(c.Kinds[:i], k) {
+			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
+		}
+	}
+	impossible := simhost.CheckSupport()
+	switch {
+	case impossible != nil && slices.Contains(c.Kinds, LossCut):
+		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", LossCut, impossible)
+	case impossible != nil && len(c.Kinds) == 0:
+		c.Kinds = []string{LossKill, LossHang}
+	case len(c.Kinds) == 0:
+		c.Kinds = LossKinds
+	}
+	return errors.Join(harness.CheckRange("agents", c.Agents, MinAgents, MaxAgents), harness.CheckRange("pods", c.Pods, 1, MaxPods),
+		harness.CheckRange("rounds", c.Rounds, 1, MaxRounds))
+}
+
+// Progress describes the current step of a failover test.
+type Progress struct {
+	Activity string
+	// Round counts from 1 to Rounds. It is 0 during setup.
+	Round, Rounds int
+}
+
+// Test measures how quickly pods move off lost nodes, in a real cluster on this machine. It can be run only once.
+type Test struct{ cfg Config }
+
+// New validates cfg and returns the test.
+func New(cfg Config) (*Test, error) {
+	t := &Test{cfg: cfg}
+	return t, t.cfg.check()
+}
+
+// Run runs the test, reports each step to the callback, and returns the results of the completed rounds. It also returns these
+// results after an error or a cancellation. If ctx is canceled before any round is complete, the error is harness.ErrNoData. The cluster
+// is always removed, even if the calling process is killed.
+func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result, err error) {
+	cfg := &t.cfg
+	machine := harness.ThisMachine()
+	dir, err := os.MkdirTemp(cfg.TempDir, "muster-loadtest-")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // a killed child cannot clean up by itself
+	p, err := harness.Start(cfg.Argv, nil, job{t.cfg, dir})
+	if err != nil {
+		return nil, err
+	}
+	defer p.Finish("the cluster", &err)
+	defer context.AfterFunc(ctx, p.CloseStdin)()
+	result = &Result{
+		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods,
+		Rounds: cfg.Rounds, Lease: leaseTTL.Seconds(), Seed: cfg.Seed,
+		Hosts: needsHosts(cfg.Kinds),
+	}
+	all := cfg.Rounds * len(cfg.Kinds)
+	failed := result.collect(p, all, progress)
+	switch {
+	case ctx.Err() != nil: // an interruption is not a failure
+		failed = nil
+	case errors.Is(failed, io.EOF):
+		failed = fmt.Errorf("the cluster exited early: %w", p.ExitError())
+	}
+	if len(result.Losses) == 0 {
+		return nil, cmp.Or(failed, harness.ErrNoData)
+	}
+	machine.LoadAfter = harness.LoadAverage()
+	result.Machine, result.Interrupted = machine, len(result.Losses) < all
+	result.summarize(cfg.Kinds)
+	return result, failed
+}
+
+// collect reads the results of simulated faults from the child process p, until r.Losses has the given length.
+func (r *Result) collect(p *harness.Child, losses int, progress func(Progress)) error {
+	for len(r.Losses) < losses {
+		var s message
+		if err := p.Receive(&s); err != nil {
+			return fmt.Errorf("read from the cluster: %w", err)
+		}
+		if s.Loss != nil {
+			r.Losses = append(r.Losses, *s.Loss)
+			continue
+		}
+		progress(Progress{s.Activity, s.Round, losses})
+	}
+	return nil
+}

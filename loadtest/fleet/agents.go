@@ -1,0 +1,525 @@
+package fleet
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os/signal"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// job configures the process that runs the simulated agents. Only Config is set if the coordinator is external.
+type job struct {
+	Config
+	// ClientConfig is the path of an admin's client config.
+	ClientConfig string
+	// CoordinatorPID identifies the process to measure.
+	CoordinatorPID int
+	// Guard is the address of the fake guard that the simulated nodes share. The guard runs in the parent process, so that busy
+	// agents cannot delay its answers.
+	Guard string
+}
+
+// parentMessage is a message to the process that runs the simulated agents. It is sent after the test has restarted the
+// coordinator. Exactly one field is set.
+type parentMessage struct {
+	// CoordinatorPID is the PID of the new coordinator.
+	CoordinatorPID int `json:",omitempty"`
+	// Recovered means that the load test's main process has received all probe verdicts from the new coordinator.
+	Recovered bool `json:",omitempty"`
+}
+
+// agentsMessage is one line of output from the agents' process. Exactly one field is set.
+type agentsMessage struct {
+	// Activity describes the current step, for the progress line.
+	Activity string `json:",omitempty"`
+	// External describes the user's own coordinator, which the test did not start. If the test cannot use that coordinator,
+	// Refused is sent instead.
+	External *ExternalCoordinator `json:",omitempty"`
+	// Refused is the reason why the test cannot use the external coordinator.
+	Refused string       `json:",omitempty"`
+	Sample  *Sample      `json:",omitempty"`
+	Run     *measurement `json:",omitempty"`
+	// Churned is the result of the churn phase, which replaces pods and cuts connections.
+	Churned *ChurnResult `json:",omitempty"`
+	// Kill asks the load test's main process to kill and restart the coordinator.
+	Kill bool `json:",omitempty"`
+	// Restarted ends the phase that restarts the coordinator. Only its fields LastAck and LateAcks are set.
+	Restarted *RestartResult `json:",omitempty"`
+}
+
+// Sample contains the coordinator's statistics for one interval of a load test. An interval lasts about one second.
+type Sample struct {
+	// Offered is the number of probe results that the agents produced.
+	Offered float64
+	// Seconds is the length of the sample.
+	Seconds float64
+	// CPU is the coordinator's CPU time in seconds, or negative if unknown.
+	CPU float64
+	// RSS is the coordinator's resident memory, or negative if unknown.
+	RSS    int64
+	WarmUp bool
+	// Changes is the number of probe verdict changes that the test received through its API watch.
+	Changes int64
+	// WatcherP50 and WatcherMax are the median and maximum time, in ms, that a changed probe verdict took to reach the API watch.
+	WatcherP50, WatcherMax float64
+	// At is the time since the first sample, in seconds.
+	At    float64
+	Phase string
+	// Run is the number of the current measurement, starting at 1. It is 0 outside the measuring phase.
+	Run int
+}
+
+// measurement is the raw result of one measurement of the coordinator. Negative CPU and memory values mean unknown.
+type measurement struct {
+	Seconds           float64
+	Offered, Ingested int64
+	CPU               time.Duration
+	// CPUSeconds is the elapsed real time between the two readings of the coordinator's CPU time.
+	CPUSeconds float64
+	RSS, Anon  int64
+	// Writes is the number of writes to the store, measured as the increase of the store's revision.
+	Writes  int64
+	Watcher watcherTimes
+}
+
+// agentsGCPercent is GOGC for the simulated agents. Unlike real agents, they share CPUs with the coordinator. A high value makes
+// garbage collection rare, which leaves more CPU time for the coordinator.
+const agentsGCPercent = 400
+
+// pauseGC disables garbage collection until the returned function is called. With 5,000 agents, a collection delays lease
+// renewals by a second, and the coordinator would then mark nodes as unreachable.
+//
+// A collection still runs if the process reaches a memory limit. That limit is at least a third of the machine's memory.
+func pauseGC() (release func()) {
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	was := debug.SetMemoryLimit(max(int64(m.Sys)*2, harness.ThisMachine().MemoryBytes/3)) //nolint:gosec // memory sizes fit in int64
+	debug.SetGCPercent(-1)
+	return func() {
+		debug.SetGCPercent(agentsGCPercent)
+		debug.SetMemoryLimit(was)
+	}
+}
+
+// RunAgents implements the child process that runs the simulated agents. Its input is a job, and its output is a stream of
+// measurements.
+func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
+	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to clean up an external cluster
+	var j job
+	ctx, cancel, more, err := harness.ReadJob(ctx, in, &j)
+	if err != nil {
+		return err
+	}
+	defer cancel()
+	debug.SetGCPercent(agentsGCPercent)
+	enc := json.NewEncoder(out)
+	f := &fleet{job: &j, label: rand.Text(), updates: more, send: func(s agentsMessage) error { return enc.Encode(s) }}
+	err = f.run(ctx)
+	if ctx.Err() != nil { // an interruption is not a failure
+		err = nil
+	}
+	switch {
+	case f.needsCleanup:
+		err = errors.Join(err, f.cleanUp(ctx))
+	case j.External != nil && err != nil:
+		err = f.send(agentsMessage{Refused: err.Error()})
+	}
+	f.close()
+	return err
+}
+
+// close closes all agent sessions and the admin connection.
+func (f *fleet) close() {
+	all := slices.Concat(f.agents, f.lost)
+	for _, a := range all {
+		if a.stop != nil {
+			a.stop()
+		}
+	}
+	for _, a := range all {
+		a.close()
+	}
+	if f.conn != nil {
+		f.conn.Close()
+	}
+}
+
+// fleet runs the simulated agents and measures their coordinator.
+type fleet struct {
+	job     *job
+	updates <-chan []byte
+	watcher *watcher
+	unwatch context.CancelFunc
+	// changing maps an agent to the probe whose verdict the test repeatedly changes. The test simulates no attempts for this probe.
+	changing       map[*simulatedAgent]spec.ProbeID
+	order          []*simulatedAgent
+	changesStopped atomic.Bool
+	send           func(agentsMessage) error
+	conn           *grpc.ClientConn
+	target         clientconfig.Context
+	agents         []*simulatedAgent
+	// lost contains the agents that loseNodes has disconnected.
+	lost []*simulatedAgent
+	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
+	label string
+	// tokens are the IDs of the join tokens that the test created.
+	tokens []string
+	// metrics reads the metrics of an external coordinator. It is nil if the metrics are unavailable.
+	metrics *metricsClient
+	// needsCleanup means that the test must delete its objects from an external cluster. It stays false until checkExternal has found
+	// no name conflicts, so that the cleanup never deletes the objects of another test.
+	needsCleanup bool
+	offered      atomic.Int64
+	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
+	backgroundRate float64
+
+	pods        musterv1.PodServiceClient
+	deployments musterv1.DeploymentServiceClient
+	nodes       musterv1.NodeServiceClient
+	cluster     musterv1.ClusterServiceClient
+}
+
+// run adds the agents to the cluster, creates their pods, and runs all phases of the test.
+func (f *fleet) run(ctx context.Context) error {
+	if err := f.dial(); err != nil {
+		return err
+	}
+	if f.job.External != nil {
+		if err := f.checkExternal(ctx); err != nil {
+			return err
+		}
+		f.needsCleanup = true
+	}
+	f.progress("joining %d agents", f.job.Agents)
+	if err := f.join(ctx); err != nil {
+		return err
+	}
+	for _, a := range f.agents {
+		a.start(ctx)
+	}
+	if f.job.External != nil {
+		if err := f.taintNodes(ctx); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	g, ctx := errgroup.WithContext(ctx)
+	f.watcher = &watcher{target: f.target, sent: map[probeKey]sentChange{}, took: harness.NewHistogram(3), recent: harness.NewHistogram(3)}
+	g.Go(func() error {
+		defer cancel()
+		f.progress("placing %d pods", f.job.Agents*f.job.Pods)
+		if err := f.place(ctx); err != nil {
+			return err
+		}
+		f.pickChanging()
+		watching, unwatch := context.WithCancel(ctx)
+		defer unwatch()
+		f.unwatch = unwatch
+		g.Go(func() error { return f.watcher.run(watching) })
+		if err := f.settle(ctx); err != nil {
+			return err
+		}
+		if err := f.measureBackground(ctx); err != nil {
+			return err
+		}
+		g.Go(func() error { return f.toggleVerdicts(ctx) })
+		for i, a := range f.agents {
+			g.Go(func() error {
+				a.feed(ctx, f.changing[a], f.job.Period, f.job.Seed+uint64(i), func(n int) { f.offered.Add(int64(n)) })
+				return nil
+			})
+		}
+		return f.runPhases(ctx)
+	})
+	return g.Wait()
+}
+
+// runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
+func (f *fleet) runPhases(ctx context.Context) error {
+	release, measure := func() {}, f.measure
+	// In the fleet test, pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and that test
+	// expects no writes in the steady state.
+	if f.job.Churn {
+		release, measure = pauseGC(), f.measureSteady
+	}
+	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
+		return err
+	}
+	for range f.job.Runs {
+		r, err := measure(ctx)
+		if err != nil {
+			return err
+		}
+		if err := f.send(agentsMessage{Run: r}); err != nil {
+			return err
+		}
+	}
+	release()
+	if f.job.Churn {
+		if err := f.churn(ctx); err != nil {
+			return err
+		}
+	}
+	if f.job.restarts() {
+		return f.restart(ctx)
+	}
+	return nil
+}
+
+// dial connects to the coordinator as an admin.
+func (f *fleet) dial() (err error) {
+	if f.job.External != nil {
+		f.target = *f.job.External
+	} else if f.target, err = loadContext(f.job.ClientConfig); err != nil {
+		return err
+	}
+	f.conn, err = f.target.Dial()
+	f.pods, f.deployments = musterv1.NewPodServiceClient(f.conn), musterv1.NewDeploymentServiceClient(f.conn)
+	f.nodes, f.cluster = musterv1.NewNodeServiceClient(f.conn), musterv1.NewClusterServiceClient(f.conn)
+	return err
+}
+
+// progress reports the current step to the parent. It ignores write errors, because the parent's exit cancels the test anyway.
+func (f *fleet) progress(format string, args ...any) {
+	_ = f.send(agentsMessage{Activity: fmt.Sprintf(format, args...)})
+}
+
+// testNamespace is the namespace of the test's pods.
+const testNamespace = "loadtest"
+
+func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
+
+// join uses join tokens to obtain a certificate for each agent, as real agents do.
+func (f *fleet) join(ctx context.Context) error {
+	for from := 0; from < f.job.Agents; from += maxTokenUses {
+		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// maxTokenUses is the API's limit on the uses of one token.
+const maxTokenUses = 1000
+
+func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
+	var made *musterv1.CreateTokenResponse
+	err := uninterrupted(ctx, func(ctx context.Context) (err error) {
+		made, err = f.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
+			Role: musterv1.Role_ROLE_NODE, Ttl: durationpb.New(time.Hour), Uses: int32(to - from),
+		})
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("create a token: %w", err)
+	}
+	token, err := identity.ParseToken(made.GetToken())
+	if err != nil {
+		return err
+	}
+	f.tokens = append(f.tokens, token.ID)
+	conn, err := grpc.NewClient("passthrough:///"+f.target.Server, grpc.WithTransportCredentials(credentials.NewTLS(identity.JoinTLS(token))))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for i := from; i < to; i++ {
+		if i > 0 && i%100 == 0 {
+			f.progress("joining %d agents: %d done", f.job.Agents, i)
+		}
+		node := f.nodeName(i)
+		key, err := identity.NewKey()
+		if err != nil {
+			return err
+		}
+		csr, err := identity.Request(key, node)
+		if err != nil {
+			return err
+		}
+		resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, &agentv1.JoinRequest{
+			TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr,
+		})
+		if err != nil {
+			return fmt.Errorf("join as %s: %w", node, err)
+		}
+		creds, err := identity.NewCredentials(key, resp.GetCertificate(), resp.GetCa())
+		if err != nil {
+			return fmt.Errorf("join as %s: %w", node, err)
+		}
+		guard := f.job.Guard
+		if i >= f.job.Agents-f.nodesToLose() {
+			guard = closedPort
+		}
+		f.agents = append(f.agents, newSimulatedAgent(node, f.label, f.podCapacity(), f.job.External == nil, guard, f.target.Server, creds))
+	}
+	return nil
+}
+
+// pod returns the i-th test pod. Its probes are simulated and never run.
+func (f *fleet) pod(i int) *spec.Pod {
+	c := spec.Container{Name: "main", Command: []string{"sleep", "1000000"}}
+	for n, at := range []**spec.Probe{&c.Readiness, &c.Liveness, &c.Startup}[:f.job.Probes] {
+		*at = &spec.Probe{
+			Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: int32(80 + n)}}},
+			Period:  f.job.Period, Timeout: harness.ProbeTimeout,
+		}
+	}
+	p := &spec.Pod{
+		Meta: spec.Meta{Namespace: testNamespace, Name: fmt.Sprintf("pod-%d", i), Labels: map[string]string{simulatedLabel: f.label}},
+		Spec: spec.PodSpec{Containers: []spec.Container{c}},
+	}
+	if f.job.External != nil { // keep the pod off the cluster's real nodes
+		p.Spec.NodeSelector = map[string]string{simulatedLabel: f.label}
+		p.Spec.Tolerations = []spec.Toleration{{Key: simulatedLabel, Operator: spec.TolerationExists}}
+	}
+	return p
+}
+
+// place creates the pods and waits until all of them are assigned to agents.
+func (f *fleet) place(ctx context.Context) error {
+	all := f.job.Agents * f.job.Pods
+	reporting, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for wake.Sleep(reporting, harness.SampleInterval) {
+			f.progress("placing %d pods: %d are assigned", all, f.assigned())
+		}
+	}()
+	defer func() { stop(); <-done }()
+	if err := f.deploy(ctx, "1"); err != nil {
+		return fmt.Errorf("create a Deployment: %w", err)
+	}
+	if err := harness.Parallel(ctx, maxConcurrentCalls, all-f.rolloutPods(), f.createPod); err != nil {
+		return fmt.Errorf("create a pod: %w", err)
+	}
+	return f.waitAssigned(ctx, time.Minute+time.Duration(all)*20*time.Millisecond, 100*time.Millisecond)
+}
+
+// waitAssigned polls until all pods of the test are assigned to agents.
+func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duration) error {
+	all := f.job.Agents * f.job.Pods
+	for deadline := time.Now().Add(timeout); f.assigned() != all; {
+		if time.Now().After(deadline) {
+			return fmt.Errorf("place the pods: %d of %d are assigned after %v", f.assigned(), all, timeout)
+		}
+		if !wake.Sleep(ctx, interval) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (f *fleet) createPod(ctx context.Context, i int) error {
+	return uninterrupted(ctx, func(ctx context.Context) error {
+		_, err := f.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
+		return err
+	})
+}
+
+// uninterrupted sends a write request and lets it finish, even if ctx is canceled during the call. This is needed because a
+// canceled write could still take effect after the test has cleaned up. If ctx is already canceled, the request is not sent.
+func uninterrupted(ctx context.Context, request func(context.Context) error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	defer cancel()
+	return request(ctx)
+}
+
+// requestTimeout is the timeout of write requests that ignore cancellation. The function [uninterrupted] applies it.
+const requestTimeout = 30 * time.Second
+
+// assigned returns the total number of pods assigned to the agents.
+func (f *fleet) assigned() (n int) {
+	for _, a := range f.agents {
+		n += a.pods.count()
+	}
+	return n
+}
+
+// sampleFor measures the coordinator for the duration d, and sends a sample to the parent process every second. It returns the
+// coordinator's peak memory usage.
+func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak harness.Usage, err error) {
+	peak = unknownUsage
+	end := time.Now().Add(d)
+	at, offered := time.Now(), f.offered.Load()
+	before, err := f.coordinatorUsage(ctx)
+	if err != nil {
+		return peak, err
+	}
+	for left := d; left > 0; left = time.Until(end) {
+		if !wake.Sleep(ctx, min(left, harness.SampleInterval)) {
+			return peak, ctx.Err()
+		}
+		now, n := time.Now(), f.offered.Load()
+		u, err := f.coordinatorUsage(ctx)
+		if err != nil {
+			return peak, err
+		}
+		peak.RSS, peak.Anon = max(peak.RSS, u.RSS), max(peak.Anon, u.Anon)
+		s := &Sample{
+			Offered: float64(n - offered), Seconds: now.Sub(at).Seconds(), CPU: u.CPUSince(before).Seconds(), RSS: u.RSS, WarmUp: warmUp,
+		}
+		f.watcher.sample(s)
+		if err := f.send(agentsMessage{Sample: s}); err != nil {
+			return peak, err
+		}
+		at, offered, before = now, n, u
+	}
+	return peak, nil
+}
+
+// measure measures the coordinator once, for the configured duration.
+func (f *fleet) measure(ctx context.Context) (*measurement, error) {
+	f.watcher.reset()
+	revision, taken, err := f.counters(ctx)
+	if err != nil {
+		return nil, err
+	}
+	began, offered := time.Now(), f.offered.Load()
+	was, err := f.coordinatorUsage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	from := time.Now()
+	peak, err := f.sampleFor(ctx, f.job.Duration, false)
+	if err != nil {
+		return nil, err
+	}
+	is, err := f.coordinatorUsage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := &measurement{CPU: is.CPUSince(was), CPUSeconds: time.Since(from).Seconds(), RSS: peak.RSS, Anon: peak.Anon}
+	revisionNow, takenNow, err := f.counters(ctx)
+	r.Seconds, r.Watcher = time.Since(began).Seconds(), f.watcher.times()
+	r.Writes, r.Offered = revisionNow-revision, f.offered.Load()-offered
+	r.Ingested = max(0, takenNow-taken-int64(f.backgroundRate*r.Seconds))
+	return r, err
+}

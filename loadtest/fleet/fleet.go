@@ -1,0 +1,295 @@
+// Package fleet implements "muster loadtest ingest" and "muster loadtest fleet". It measures what the probe results of simulated
+// agents cost a coordinator. The fleet test is the ingest test with more phases; see Config.Churn.
+//
+// The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
+// phases and takes the measurements.
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+const (
+	// MaxAgentPods limits the number of pods per agent.
+	MaxAgentPods    = 1000
+	maxProbesPerPod = 3
+	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
+	// and sends them with the next lease renewal, and the buffer's size is limited.
+	maxAgentResults = 15_000
+)
+
+// Config configures a Test.
+type Config struct {
+	// Churn selects the fleet test, which has two more phases. The first replaces pods, cuts connections, rolls out a Deployment
+	// and loses nodes. The second kills and restarts the coordinator, unless it is external.
+	Churn bool
+	// Agents is the number of agents, from 1 to the value that Limits returns.
+	Agents int
+	// Pods is the number of pods per agent, from 1 to MaxAgentPods.
+	Pods int
+	// Probes is the number of probes per pod, from 1 to 3. Limits returns the highest total. Each agent can send at most 15,000
+	// results per second.
+	Probes int
+	// Period is the probe period, from 100 ms to harness.MaxPeriod.
+	Period time.Duration
+	// Duration is the length of one measurement, from 1 s to harness.MaxDuration.
+	Duration time.Duration
+	// Warmup is the time before the first measurement, from 0 to harness.MaxDuration.
+	Warmup time.Duration
+	// Cores is the number of CPUs to pin the coordinator to. The agents use the remaining CPUs. The value 0 disables pinning. A
+	// negative value selects half of the CPUs, rounded down. An external coordinator is never pinned.
+	Cores int
+	// Runs is the number of measurements, from 1 to harness.MaxRuns. All measurements use the same agents.
+	Runs int
+	Seed uint64
+	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
+	// its own coordinator.
+	LeaseTTL time.Duration
+	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
+	CoordinatorArgv []string
+	// AgentsArgv is the command line of a program that calls RunAgents.
+	AgentsArgv []string
+	// External contains the address and admin credentials of a coordinator that is already running. When the test ends, it removes
+	// the objects that it created in that cluster. If External is nil, the test starts its own coordinator.
+	External *clientconfig.Context
+	// TempDir is the parent of the coordinator's data directory. The default is os.TempDir.
+	TempDir string
+}
+
+// Limits returns the highest number of agents, and the highest total number of probes. They depend only on c.Churn.
+func (c *Config) Limits() (agents, probes int) {
+	if c.Churn {
+		return 10_000, 1_000_000
+	}
+	return 1000, 100_000
+}
+
+// restarts reports whether the test kills and restarts the coordinator.
+func (c *Config) restarts() bool { return c.Churn && c.External == nil }
+
+// Progress is a progress report of a running test. It contains either a description of the current step or a sample of
+// measurements.
+type Progress struct {
+	Activity  string
+	Run, Runs int
+	Sample    *Sample
+}
+
+// Test sends probe results from simulated agents to a coordinator, and measures the cost of processing them. It can be run
+// only once.
+type Test struct {
+	cfg                        Config
+	coordinatorCPUs, otherCPUs []int
+}
+
+// New validates cfg and returns the test.
+func New(cfg Config) (*Test, error) {
+	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
+	maxAgents, maxProbes := cfg.Limits()
+	err := errors.Join(
+		harness.CheckRange("agents", cfg.Agents, 1, maxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
+		harness.CheckRange("probes", cfg.Probes, 1, maxProbesPerPod), harness.CheckRange("runs", cfg.Runs, 1, harness.MaxRuns),
+		harness.CheckRange("period", cfg.Period, harness.MinPeriod, harness.MaxPeriod),
+		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration),
+		harness.CheckRange("warm-up", cfg.Warmup, 0, harness.MaxDuration), harness.CheckRange("lease", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL))
+	switch {
+	case err != nil:
+		return nil, err
+	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
+		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
+	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
+		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second",
+			cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
+	case cfg.Cores > 0 && cfg.External != nil:
+		return nil, errors.New("cores: can't pin a coordinator that is already running")
+	case cfg.External != nil:
+		cfg.Cores = 0
+	case cfg.Cores < 0:
+		cfg.Cores = runtime.NumCPU() / 2
+	}
+	t := &Test{cfg: cfg}
+	t.coordinatorCPUs, t.otherCPUs, err = harness.SplitCPUs(cfg.Cores)
+	return t, err
+}
+
+// Run runs the test, and reports each step and sample to the callback. If ctx is canceled, Run returns the completed
+// measurements, or harness.ErrNoData if there are none. After a failure, it returns the completed measurements together with the error.
+// All child processes have exited when Run returns.
+func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
+	o, err := t.run(ctx, progress)
+	if len(o.runs) == 0 {
+		return nil, cmp.Or(err, harness.ErrNoData)
+	}
+	return t.result(o), err
+}
+
+// outcome collects the raw measurements of an ingest or fleet test.
+type outcome struct {
+	machine     harness.Machine
+	external    *ExternalCoordinator
+	runs        []measurement
+	churned     *ChurnResult
+	restarted   *RestartResult
+	series      []Sample
+	interrupted bool
+}
+
+// run starts the child processes and collects their measurements. After an error, it still returns the measurements collected
+// so far.
+func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, err error) {
+	cfg, j := &t.cfg, job{Config: t.cfg}
+	o = &outcome{machine: harness.ThisMachine()}
+	done := func() bool {
+		return len(o.runs) >= cfg.Runs && (!cfg.Churn || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
+	}
+	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
+	var c *harness.Child
+	dir := ""
+	if cfg.External == nil {
+		if dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
+			return o, err
+		}
+		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // a killed coordinator leaves its directory behind
+		if c, err = t.startCoordinator(coordinatorJob{dir, "127.0.0.1:0", cfg.LeaseTTL}); err != nil {
+			return o, err
+		}
+		defer func() { _ = c.Stop() }()
+		guards, err := serveFakeGuard()
+		if err != nil {
+			return o, err
+		}
+		defer guards.Close()
+		j.Guard, j.ClientConfig, j.CoordinatorPID = guards.Addr().String(), filepath.Join(dir, "client.yaml"), c.PID()
+	}
+	agents, err := harness.Start(cfg.AgentsArgv, t.otherCPUs, j)
+	if err != nil {
+		return o, err
+	}
+	if cfg.External != nil {
+		agents.StopTimeout += cleanupTimeout(cfg.Agents * cfg.Pods)
+	}
+	defer agents.Finish("the agents", &err)
+	defer context.AfterFunc(ctx, agents.CloseStdin)()
+	var seen *observers // nil until the coordinator is killed
+	at := 0.0           // seconds since the first sample
+	for !done() {
+		var s agentsMessage
+		switch err = agents.Receive(&s); {
+		case errors.Is(err, io.EOF) && ctx.Err() != nil:
+			return o, nil
+		case errors.Is(err, io.EOF):
+			return o, fmt.Errorf("the agents exited early: %w", agents.ExitError())
+		case err != nil:
+			return o, fmt.Errorf("read from the agents: %w", err)
+		case s.External != nil:
+			o.external = s.External
+		case s.Refused != "":
+			return o, errors.New(s.Refused)
+		case s.Run != nil:
+			o.runs = append(o.runs, *s.Run)
+		case s.Churned != nil:
+			o.churned = s.Churned
+		case s.Restarted != nil:
+			o.restarted = seen.finish(s.Restarted)
+		case s.Kill:
+			if seen, err = t.restart(agents, c, dir, j.ClientConfig); err != nil {
+				if ctx.Err() != nil { // the cancellation has already closed the agents' stdin
+					continue
+				}
+				return o, err
+			}
+			defer seen.close()
+		default:
+			if s.Sample != nil {
+				if seen != nil && seen.recovered() {
+					_ = agents.Send(parentMessage{Recovered: true}) // ignore the error: the agents may have exited
+				}
+				s.Sample.At = at
+				at += s.Sample.Seconds
+				if s.Sample.Phase = o.phase(cfg, s.Sample.WarmUp); s.Sample.Phase == measuring {
+					s.Sample.Run = len(o.runs) + 1
+				}
+				if len(o.series) < maxSeries {
+					o.series = append(o.series, *s.Sample)
+				}
+			}
+			progress(Progress{Activity: s.Activity, Run: min(len(o.runs)+1, cfg.Runs), Runs: cfg.Runs, Sample: s.Sample})
+		}
+	}
+	return o, nil
+}
+
+// maxSeries limits the number of samples in a report.
+const maxSeries = 20_000
+
+const measuring = "measuring"
+
+// phase returns the name of the test phase that a sample belongs to.
+func (o *outcome) phase(cfg *Config, warmUp bool) string {
+	switch {
+	case warmUp:
+		return "warming up"
+	case len(o.runs) < cfg.Runs:
+		return measuring
+	case cfg.Churn && o.churned == nil:
+		return "churn"
+	}
+	return "restart"
+}
+
+// restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and reports
+// its PID to the process that simulates the agents. It returns API clients that measure how fast the coordinator recovers.
+func (t *Test) restart(agents, c *harness.Child, dir, client string) (_ *observers, err error) {
+	target, err := loadContext(client)
+	if err != nil {
+		return nil, err
+	}
+	if len(t.otherCPUs) == 0 { // the agents share CPUs with the coordinator, and would slow down its recovery
+		if err := agents.LowerPriority(); err != nil {
+			return nil, err
+		}
+	}
+	killed := time.Now()
+	c.Kill()
+	_ = c.Stop() // ignore the error, which only says that the process was killed
+	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
+	defer func() {
+		if err != nil {
+			seen.close()
+		}
+	}()
+	if err := os.Remove(client); err != nil {
+		return nil, err
+	}
+	next, err := t.startCoordinator(coordinatorJob{dir, target.Server, t.cfg.LeaseTTL})
+	if err != nil {
+		return nil, err
+	}
+	*c = *next
+	seen.setServingAfter(time.Since(killed))
+	if err := agents.Send(parentMessage{CoordinatorPID: c.PID()}); err != nil {
+		return nil, fmt.Errorf("notify the agents: %w", err)
+	}
+	return seen, nil
+}
+
+// loadContext returns the current context of a client config file.
+func loadContext(config string) (clientconfig.Context, error) {
+	conf, err := clientconfig.Load(config)
+	if err != nil {
+		return clientconfig.Context{}, err
+	}
+	return conf.Context("")
+}

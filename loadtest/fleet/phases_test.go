@@ -1,0 +1,211 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/agent/runner"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/loadtest/harness/harnesstest"
+)
+
+func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
+	const unknown, failure, success = musterv1.ProbeResult_PROBE_RESULT_UNKNOWN,
+		musterv1.ProbeResult_PROBE_RESULT_FAILURE, musterv1.ProbeResult_PROBE_RESULT_SUCCESS
+	for name, c := range map[string]struct {
+		saw                         []musterv1.ProbeResult
+		each                        time.Duration
+		late, flips, missing, wrong int
+	}{
+		"no events":                      {missing: 1, wrong: 1},
+		"unknown, then right":            {saw: []musterv1.ProbeResult{unknown, success}},
+		"right twice":                    {saw: []musterv1.ProbeResult{success, success}},
+		"failing first":                  {saw: []musterv1.ProbeResult{failure, success}, flips: 1},
+		"unknown again":                  {saw: []musterv1.ProbeResult{success, unknown, success}, flips: 1},
+		"failing, and it stays so":       {saw: []musterv1.ProbeResult{success, failure}, flips: 1, wrong: 1},
+		"right after more than a period": {saw: []musterv1.ProbeResult{unknown, unknown, success}, each: 4 * time.Second, late: 1},
+		"only unknown":                   {saw: []musterv1.ProbeResult{unknown, unknown}, missing: 1, wrong: 1},
+	} {
+		j := newRecoveryTracker(10*time.Second, 1)
+		for i, v := range c.saw {
+			j.observe(probeKey{uid: "a"}, v, time.Duration(i+1)*c.each)
+		}
+		if j.late != c.late || j.flips != c.flips || j.missing() != c.missing || j.wrong() != c.wrong {
+			t.Errorf("%s: late %d, flips %d, missing %d, wrong %d", name, j.late, j.flips, j.missing(), j.wrong())
+		}
+	}
+}
+
+func TestAckAfterLeaseTTLIsLate(t *testing.T) {
+	killed := time.Unix(1000, 0)
+	at := func(s int) time.Time { return killed.Add(time.Duration(s) * time.Second) }
+	for name, c := range map[string]struct {
+		first []time.Time
+		last  time.Duration
+		late  int
+	}{
+		"all in time":         {[]time.Time{at(1), at(10)}, 10 * time.Second, 0},
+		"one late":            {[]time.Time{at(1), at(11)}, 11 * time.Second, 1},
+		"one never":           {[]time.Time{at(3), {}}, 3 * time.Second, 1},
+		"none at all":         {[]time.Time{{}}, 0, 1},
+		"there are no agents": {nil, 0, 0},
+	} {
+		if last, late := ackStats(c.first, killed, 10*time.Second); last != c.last || late != c.late {
+			t.Errorf("%s: last %v, late %d", name, last, late)
+		}
+	}
+}
+
+func TestChurnSizes(t *testing.T) {
+	given := &clientconfig.Context{}
+	for name, c := range map[string]struct {
+		cfg                   Config
+		rolling, losing, room int
+	}{
+		"the largest":   {Config{Agents: 10_000, Pods: 30, Churn: true}, maxDeployed, 100, 33},
+		"the smallest":  {Config{Agents: 1, Pods: 1, Churn: true}, 1, 0, 1},
+		"a few":         {Config{Agents: 20, Pods: 3, Churn: true}, 6, 1, 4},
+		"two":           {Config{Agents: 2, Pods: 30, Churn: true}, 6, 1, 60},
+		"ten":           {Config{Agents: 10, Pods: 30, Churn: true}, 30, 1, 34},
+		"without churn": {Config{Agents: 20, Pods: 3}, 0, 0, 3},
+		"external":      {Config{Agents: 20, Pods: 3, Churn: true, External: given}, 0, 0, 3},
+	} {
+		f := &fleet{job: &job{Config: c.cfg}}
+		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
+			t.Errorf("%s: rolls out %d, loses %d, takes %d each", name, f.rolloutPods(), f.nodesToLose(), f.podCapacity())
+		}
+	}
+}
+
+func TestIgnoresAcksOfSessionsBeforeRestart(t *testing.T) {
+	l := &simulatedLease{}
+	_, _ = l.Hello()
+	l.markRestart()
+	l.Acked(1, 5, fence.DefaultTTL)
+	if !l.firstAck().IsZero() {
+		t.Error("the old session's acknowledgement was counted")
+	}
+	_, _ = l.Hello()
+	l.Acked(2, 0, fence.DefaultTTL)
+	if l.firstAck().IsZero() {
+		t.Error("the new session's acknowledgement was ignored")
+	}
+}
+
+func TestPollResultCountsWrongVerdicts(t *testing.T) {
+	for name, c := range map[string]struct {
+		answers []map[string]int32
+		want    pollResult
+	}{
+		"correct immediately": {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
+		"unknown at first": {
+			[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, pollResult{CorrectAfter: 3 * time.Second},
+		},
+		"missing at first": {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
+		"failure at first": {
+			[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second, Wrong: 2},
+		},
+		"unknown again": {
+			[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, pollResult{CorrectAfter: time.Second, Wrong: 4},
+		},
+		"gone again, never back": {[]map[string]int32{{"success": 9}, {"success": 6}}, pollResult{CorrectAfter: time.Second, Wrong: 3}},
+		"never":                  {[]map[string]int32{{"success": 8}}, pollResult{}},
+	} {
+		var got pollResult
+		for i, a := range c.answers {
+			got.observe(a, 9, time.Duration(i+1)*time.Second)
+		}
+		if got != c.want {
+			t.Errorf("%s: %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
+	for name, c := range map[string]struct {
+		end     func(*runner.Assignment)
+		stopped bool
+	}{
+		"nothing": {func(*runner.Assignment) {}, false},
+		"deleted": {func(a *runner.Assignment) { a.Pod.DeleteTime = time.Now() }, true},
+		"stopped": {func(a *runner.Assignment) { a.Stop = true }, true},
+	} {
+		p := &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), setState: func(spec.ProbeState) {}}
+		assign := func(end func(*runner.Assignment)) {
+			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
+			end(&a)
+			p.Assign(runner.Assignments{Assigned: []runner.Assignment{a}})
+		}
+		assign(func(*runner.Assignment) {})
+		assign(c.end)
+		if s := p.statuses["a"]; s.Stopped != c.stopped {
+			t.Errorf("%s: stopped %v, want %v", name, s.Stopped, c.stopped)
+		}
+	}
+}
+
+// measureFleet runs a fleet test and fails t on error.
+func measureFleet(t *testing.T, cfg Config) *Result {
+	t.Helper()
+	cfg.Churn = true
+	r, err := start(t.Context(), cfg, func(Progress) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes half a minute")
+	}
+	t.Parallel()
+	cfg := ingestConfig()
+	cfg.Agents, cfg.Period, cfg.TempDir = 20, 2*time.Second, t.TempDir()
+	cfg.Pods = 3
+	harnesstest.Retry(t, func() string {
+		r := measureFleet(t, cfg)
+		for _, row := range r.Table() {
+			t.Log(strings.Join(row, " | "))
+		}
+		if len(r.Runs) != 1 || r.Writes != 0 || r.ChangeToWatcher == nil || r.ChangeToWatcher.P50 <= 0 {
+			return fmt.Sprintf("steady: %+v", r)
+		}
+		if c := r.Churn; c == nil || c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 || c.Writes <= 0 {
+			return fmt.Sprintf("churn: %+v", c)
+		}
+		if c := r.Churn; c.RolloutPods != 6 || c.RolloutTime == nil || *c.RolloutTime <= 0 || c.Lost != 1 ||
+			c.MovedPods < 1 || c.MoveTime == nil || *c.MoveTime < 500 {
+			return fmt.Sprintf("rollout and losses: %+v", c)
+		}
+		s := r.Restart
+		if s == nil || s.Flips != 0 || s.NodeFlips != 0 || s.Missing != 0 || s.LateAcks != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 {
+			return fmt.Sprintf("restart: %+v", s)
+		}
+		return ""
+	})
+}
+
+func TestRestartViolationsAreListedAsFailures(t *testing.T) {
+	seen := &observers{stop: func() {}, tracker: newRecoveryTracker(time.Second, 3), result: RestartResult{NodeFlips: 4}}
+	seen.polled = pollResult{CorrectAfter: 1500 * time.Millisecond, Wrong: 2}
+	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, 2*time.Second)
+	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_FAILURE, 3*time.Second)
+	test := &Test{cfg: Config{Churn: true, Period: time.Second, LeaseTTL: 10 * time.Second}}
+	r := test.result(&outcome{
+		runs: []measurement{{Seconds: 1, CPUSeconds: 1}}, restarted: seen.finish(&RestartResult{LastAck: 11_000, LateAcks: 5}),
+	})
+	want := []string{
+		"5 agents had no acknowledgement within 10s of the kill", "verdicts took 1.5s to recover after the kill, longer than the period of 1s",
+		"2 verdicts never reached the watcher", "2 verdicts flipped", "4 node verdicts were not Ready", "1 verdicts were wrong at the end",
+	}
+	if !slices.Equal(r.Failures, want) || *r.LastAck != 11_000 || r.Restart.LastVerdict != 2000 || r.Restart.LateVerdicts != 1 {
+		t.Errorf("failures %q, restart %+v; want %q", r.Failures, r.Restart, want)
+	}
+}

@@ -1,0 +1,217 @@
+package fleet
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// observers are three API clients that measure how the coordinator recovers after it is killed. The first client polls the
+// cluster status, the second watches all probes, and the third watches all nodes. They run in the load test's main process. The
+// child process that simulates the agents is busy reconnecting, and may have a low priority.
+type observers struct {
+	target clientconfig.Context
+	killed time.Time
+
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex
+	tracker *recoveryTracker
+	polled  pollResult
+	result  RestartResult
+}
+
+// maxCauses limits the keys of RestartResult.NodeCauses, which have the form "VERDICT: CAUSE".
+const maxCauses = 20
+
+// startObservers starts the API clients that measure the coordinator's recovery. They expect the given number of probes, all with
+// the verdict "success".
+func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
+	ctx, cancel := context.WithCancel(context.Background())
+	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
+	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes, o.watchNodes} {
+		o.running.Go(func() { _ = see(ctx) }) // can't fail, because the client config is known to be valid
+	}
+	return o
+}
+
+// close stops the observers and waits for them. It may be called more than once.
+func (o *observers) close() {
+	o.stop()
+	o.running.Wait()
+}
+
+// finish stops the observers. It returns their observations, together with the lease acknowledgements that the agents measured.
+func (o *observers) finish(acks *RestartResult) *RestartResult {
+	o.close()
+	r, t := &o.result, o.tracker
+	r.LastAck, r.LateAcks = acks.LastAck, acks.LateAcks
+	r.LastVerdict, r.LateVerdicts, r.Flips, r.Missing, r.wrong = msOf(t.last), t.late, max(t.flips, o.polled.Wrong), t.missing(), t.wrong()
+	if o.polled.CorrectAfter > 0 {
+		r.CorrectAfter = new(msOf(o.polled.CorrectAfter))
+	}
+	return r
+}
+
+func (o *observers) setServingAfter(after time.Duration) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.result.ServingAfter = msOf(after)
+}
+
+// recovered reports whether the probe watch has delivered the correct verdict of every probe at least once.
+func (o *observers) recovered() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.tracker.missing() == 0
+}
+
+func (o *observers) watchProbes(ctx context.Context) error {
+	open := func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
+		stream, err := watchAllProbes(ctx, conn)
+		if err == nil {
+			o.mu.Lock()
+			o.result.Watches++
+			o.mu.Unlock()
+		}
+		return stream, err
+	}
+	return follow(ctx, o.target, open, func(m *musterv1.WatchProbesResponse) {
+		verdict := m.GetProbe().GetVerdict()
+		switch m.GetType() {
+		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
+			return
+		case musterv1.ChangeType_CHANGE_TYPE_DELETED:
+			verdict = musterv1.ProbeResult_PROBE_RESULT_UNKNOWN
+		}
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.tracker.observe(keyOf(m.GetProbe()), verdict, time.Since(o.killed))
+	})
+}
+
+func (o *observers) watchNodes(ctx context.Context) error {
+	open := func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchNodesResponse], error) {
+		return musterv1.NewNodeServiceClient(conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{})
+	}
+	return follow(ctx, o.target, open, func(m *musterv1.WatchNodesResponse) {
+		s := m.GetNode().GetStatus()
+		if m.GetNode() == nil || s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
+			return
+		}
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.result.NodeFlips++
+		if o.result.NodeCauses == nil {
+			o.result.NodeCauses = map[string]int{}
+		}
+		cause := s.GetVerdict().String() + ": " + s.GetCause()
+		if _, known := o.result.NodeCauses[cause]; known || len(o.result.NodeCauses) < maxCauses {
+			o.result.NodeCauses[cause]++
+		}
+	})
+}
+
+// pollStatus uses the fast interval until all probes have the verdict "success", and the slow interval afterwards.
+const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
+
+func (o *observers) pollStatus(ctx context.Context) error {
+	conn, err := dialEagerly(o.target)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for pause := fastPollInterval; ; {
+		if r, err := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil {
+			o.polled.observe(r.GetProbes(), o.tracker.expected, time.Since(o.killed))
+		}
+		if o.polled.CorrectAfter > 0 {
+			pause = slowPollInterval
+		}
+		if !wake.Sleep(ctx, pause) {
+			return nil
+		}
+	}
+}
+
+// pollResult summarizes the responses of GetStatus after the coordinator was killed.
+type pollResult struct {
+	// CorrectAfter is the time from killing the coordinator until all probes had the verdict "success". It is 0 if that never happened.
+	CorrectAfter time.Duration
+	// Wrong is the highest number of wrong probe verdicts in one GetStatus response. The verdict "failure" is always wrong.
+	// Unknown and missing verdicts are wrong only after all probes have reached "success".
+	Wrong int
+}
+
+// observe records one GetStatus response. The map contains the number of probes with each verdict. The duration is the time since
+// the coordinator was killed.
+func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
+	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
+	if a.CorrectAfter > 0 {
+		a.Wrong = max(a.Wrong, expected-success)
+	} else if success == expected {
+		a.CorrectAfter = at
+	}
+	a.Wrong = max(a.Wrong, failure)
+}
+
+// recoveryTracker measures how quickly a probe watch delivers correct verdicts after the coordinator is killed. In this test, the
+// correct verdict is always "success".
+type recoveryTracker struct {
+	// period is the probe period. A verdict is late if it takes longer than this to become "success".
+	period      time.Duration
+	expected    int
+	correct     map[probeKey]bool
+	everCorrect map[probeKey]bool
+	// last is the longest time from killing the coordinator until a probe's first "success" verdict.
+	last time.Duration
+	// late counts the probes whose first "success" verdict came more than one probe period after the coordinator was killed.
+	late int
+	// flips counts the "failure" verdicts, plus the changes from "success" to "unknown".
+	flips int
+}
+
+func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
+	return &recoveryTracker{period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}}
+}
+
+// observe records a verdict. The last argument is the time since the coordinator was killed. For a deleted probe, callers pass
+// the verdict "unknown".
+func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
+	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
+		j.correct[k] = true
+		if !j.everCorrect[k] {
+			j.everCorrect[k], j.last = true, max(j.last, at)
+			if at > j.period {
+				j.late++
+			}
+		}
+		return
+	}
+	if j.correct[k] || verdict == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+		j.flips++
+	}
+	j.correct[k] = false
+}
+
+// missing returns the number of probes for which the watch has never delivered the correct verdict, "success".
+func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }
+
+// wrong returns the number of probes whose verdict is currently incorrect or missing.
+func (j *recoveryTracker) wrong() int {
+	n := j.missing()
+	for k := range j.everCorrect {
+		if !j.correct[k] {
+			n++
+		}
+	}
+	return n
+}

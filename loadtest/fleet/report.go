@@ -1,0 +1,128 @@
+package fleet
+
+import (
+	_ "embed"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+//go:embed report.html
+var page string
+
+// Report writes the result as a self-contained HTML page with plots.
+func (r *Result) Report(w io.Writer) error { return harness.WritePage(w, page, r) }
+
+const unknownText = "unknown"
+
+// Table returns the summary as rows of cells. The first row is the header.
+func (r *Result) Table() [][]string {
+	spread := func(key string) string {
+		if len(r.Runs) < 2 || r.Spread[key] == nil {
+			return ""
+		}
+		return fmt.Sprintf("%.1f to %.1f", r.Spread[key].Min, r.Spread[key].Max)
+	}
+	on := "unpinned"
+	switch {
+	case r.External != nil:
+		on = fmt.Sprintf("at %s, muster %s", r.External.Server, r.External.Version)
+	case r.Cores > 0:
+		on = fmt.Sprintf("pinned to CPUs %v", r.CoordinatorCPUs)
+	}
+	cpu, memory := unknownText, unknownText
+	if r.CPU != nil {
+		cpu = fmt.Sprintf("%.2fµs, %.2f CPUs in total", *r.CPU, *r.Busy)
+	}
+	if r.RSS != nil {
+		memory = fmt.Sprintf("%.1f MiB resident", float64(*r.RSS)/(1<<20))
+	}
+	if r.Anon != nil {
+		memory += fmt.Sprintf(", %.1f MiB anonymous", float64(*r.Anon)/(1<<20))
+	}
+	rows := [][]string{
+		{"FIGURE", "VALUE", "RUNS"},
+		{"test", fmt.Sprintf("%d agents × %d pods × %d probes, period %gs", r.Agents, r.Pods, r.Probes, r.Period), ""},
+		{"measured", fmt.Sprintf("%.1fs after a warm-up of %gs, coordinator %s", r.Duration, r.WarmUp, on), strconv.Itoa(len(r.Runs))},
+		{"results per second", fmt.Sprintf("%.0f of %.0f offered", r.ResultsPerSecond, r.Offered), spread("results_per_second")},
+		{"CPU per result", cpu, spread("cpu_us_per_result")},
+		{"watch latency", r.ChangeToWatcher.text(), ""},
+		{"memory", memory, ""},
+	}
+	if r.External != nil && r.External.Unmeasured != "" {
+		rows = append(rows, []string{"note", "the coordinator's CPU and memory usage are unknown: " + r.External.Unmeasured, ""})
+	}
+	if r.External != nil {
+		rows = append(rows, []string{"note", "usage includes the external coordinator's other work; the machine below ran the agents", ""})
+	}
+	if r.Cores >= r.Machine.CPUs {
+		rows = append(rows, []string{"note", harness.SharedCPUNote, ""})
+	}
+	if r.Saturated {
+		rows = append(rows, []string{"note", "the coordinator did not ingest all offered results", ""})
+	}
+	if r.Interrupted {
+		rows = append(rows, []string{"note", "ended early", ""})
+	}
+	if r.Resilience != nil {
+		rows = append(rows, r.resilienceRows()...)
+	}
+	return append(rows, r.Machine.Rows(r.Version)...)
+}
+
+func (l *WatcherLatency) text() string {
+	if l == nil {
+		return "not measured"
+	}
+	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
+}
+
+// resilienceRows returns the rows of the table that only the fleet test has.
+func (r *Result) resilienceRows() [][]string {
+	suffix := ""
+	if r.External != nil {
+		suffix = ", including other clients"
+	}
+	extra := [][]string{{"store writes", fmt.Sprintf("%.2f/s in the steady state%s", r.Writes, suffix), ""}}
+	add := func(name, format string, args ...any) {
+		extra = append(extra, []string{name, fmt.Sprintf(format, args...), ""})
+	}
+	if c := r.Churn; c != nil {
+		busy := "CPU usage " + unknownText
+		if c.CPUCores != nil {
+			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
+		}
+		add("churn", "%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
+			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled)
+		if c.RolloutTime != nil {
+			add("rollout", "%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime)
+		}
+		if c.MoveTime != nil {
+			add("nodes lost", "%d; their %d pods were reassigned after %.0fms", c.Lost, c.MovedPods, *c.MoveTime)
+		}
+	}
+	if s := r.Restart; s != nil {
+		add("coordinator restart", "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
+			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck)
+		extra = append(extra,
+			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
+				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
+	}
+	if r.External != nil {
+		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
+	}
+	for _, f := range r.Failures {
+		add("failed", "%s", f)
+	}
+	add("note", "simulated agents don't gossip or run containers")
+	return extra
+}
+
+func correctText(after *float64) string {
+	if after == nil {
+		return "never all correct"
+	}
+	return fmt.Sprintf("correct after %.0fms", *after)
+}

@@ -1,0 +1,263 @@
+package fleet
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// Result is the result of a Test. Each measured value is the median of all runs. The JSON form of the ingest test always has
+// the same keys, and so has that of the fleet test.
+type Result struct {
+	// Test is "ingest" or "fleet".
+	Test    string          `json:"test"`
+	Version string          `json:"version"`
+	Machine harness.Machine `json:"machine"`
+	// ResultsPerSecond is the rate at which the coordinator received probe results from the simulated agents. It is based on the
+	// coordinator's own counter.
+	ResultsPerSecond float64 `json:"results_per_second"`
+	// Offered is the rate at which the simulated agents produced probe results.
+	Offered float64 `json:"offered_per_second"`
+	// CPU is the coordinator's CPU time per probe result, in µs. It covers the whole process, including the store and lease
+	// renewals. It is nil if unknown, for example because an external coordinator's metrics are unavailable.
+	CPU *float64 `json:"cpu_us_per_result"`
+	// Busy is the average number of CPUs that the coordinator used, or nil if unknown.
+	Busy *float64 `json:"busy_cores"`
+	// RSS is the coordinator's peak resident memory, or nil if unknown.
+	RSS *int64 `json:"rss_bytes"`
+	// Anon is the part of RSS that is not backed by files. It is nil for an external coordinator.
+	Anon *int64 `json:"anon_bytes"`
+	// ChangeToWatcher is the latency of a verdict change, from the agent to a watching client. It is nil if any run had no
+	// verdict changes.
+	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
+	// External describes a coordinator that was running before the test. It is nil if the test started the coordinator. If it is
+	// set, Machine describes only the agents' machine.
+	External *ExternalCoordinator `json:"given_coordinator"`
+	Cores    int                  `json:"cores"`
+	// CoordinatorCPUs lists the CPUs that the coordinator was pinned to.
+	CoordinatorCPUs []int   `json:"coordinator_cpus"`
+	Agents          int     `json:"agents"`
+	Pods            int     `json:"pods_per_agent"`
+	Probes          int     `json:"probes_per_pod"`
+	Period          float64 `json:"period_seconds"`
+	Duration        float64 `json:"duration_seconds"`
+	WarmUp          float64 `json:"warmup_seconds"`
+	// Saturated is true if the coordinator processed less than 95% of the results that the agents produced.
+	Saturated   bool         `json:"saturated"`
+	Seed        uint64       `json:"seed"`
+	Interrupted bool         `json:"interrupted"`
+	Runs        []RunFigures `json:"runs"`
+	// Spread contains the minimum and maximum of the main measurements across all runs. The key is the measurement's JSON name.
+	// The value is nil if the measurement is unknown.
+	Spread map[string]*harness.Spread `json:"spread"`
+	// Resilience is nil in the ingest test, whose JSON form omits these keys.
+	*Resilience
+
+	// Series contains one sample per second, for the HTML report.
+	Series []Sample `json:"-"`
+	// Curve is the distribution of watch latency in the last steady-state run, for the HTML report.
+	Curve []harness.Point `json:"-"`
+}
+
+// RunFigures contains the measurements from one run.
+type RunFigures struct {
+	ResultsPerSecond float64  `json:"results_per_second"`
+	Offered          float64  `json:"offered_per_second"`
+	CPU              *float64 `json:"cpu_us_per_result"`
+	RSS              *int64   `json:"rss_bytes"`
+	Duration         float64  `json:"duration_seconds"`
+}
+
+// WatcherLatency summarizes how long a changed probe verdict takes to reach a watching client, in ms. The field Changes counts
+// these changes over the whole test.
+type WatcherLatency struct {
+	P50     float64 `json:"p50"`
+	P99     float64 `json:"p99"`
+	Changes int64   `json:"changes"`
+}
+
+// latencyOf returns the median watch latency of the runs, or nil if a run had no verdict changes.
+func latencyOf(runs []measurement) *WatcherLatency {
+	all := int64(0)
+	for i := range runs {
+		if runs[i].Watcher.N == 0 {
+			return nil
+		}
+		all += runs[i].Watcher.N
+	}
+	return &WatcherLatency{
+		harness.Median(runs, func(r *measurement) float64 { return r.Watcher.P50 }),
+		harness.Median(runs, func(r *measurement) float64 { return r.Watcher.P99 }), all,
+	}
+}
+
+// Resilience is the part of a Result that only the fleet test has. The steady state can be measured several times, and its figures
+// are medians. The churn phase and the coordinator restart are measured only once.
+type Resilience struct {
+	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
+	// coordinator.
+	Writes float64 `json:"etcd_writes_per_second"`
+	// CPUCores is the average number of CPUs that the coordinator used. It equals Result.Busy.
+	CPUCores *float64 `json:"cpu_cores"`
+	// Gossip is always false, because simulated agents don't gossip.
+	Gossip bool `json:"gossip"`
+	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
+	LeaseTTL float64 `json:"lease_ttl_seconds"`
+	// LastAck is the time from killing the coordinator until all agents had renewed their leases. It is nil if Restart is nil.
+	LastAck *float64     `json:"last_ack_after_restart_ms"`
+	Churn   *ChurnResult `json:"churn"`
+	// Restart is nil if the test ended early or did not start the coordinator itself.
+	Restart *RestartResult `json:"restart"`
+	// Failures describes each requirement that the coordinator did not meet.
+	Failures []string `json:"failures"`
+}
+
+// ChurnResult is the result of the phase that replaces pods and cuts agent connections.
+type ChurnResult struct {
+	// Offered is the number of pods that the test tried to replace.
+	Offered  int `json:"pods_offered"`
+	Replaced int `json:"pods_replaced"`
+	Cuts     int `json:"connections_cut"`
+	// Settled is the time from when the test stopped replacing pods until all pods were assigned.
+	Settled         float64         `json:"settled_after_ms"`
+	Writes          float64         `json:"etcd_writes_per_second"`
+	CPUCores        *float64        `json:"cpu_cores"`
+	RSS             *int64          `json:"rss_bytes"`
+	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
+	// RolloutPods is the number of pods that the test replaced through a Deployment rollout.
+	RolloutPods int `json:"rollout_pods"`
+	// RolloutTime is the time until all new pods of the rollout were ready. It is nil for an external coordinator.
+	RolloutTime *float64 `json:"rollout_ms"`
+	// Lost is the number of nodes whose loss the test simulated.
+	Lost      int `json:"nodes_lost"`
+	MovedPods int `json:"pods_of_lost_nodes"`
+	// MoveTime is the time until all pods of the lost nodes were reassigned. It is nil if Lost is 0.
+	MoveTime *float64 `json:"pods_elsewhere_after_ms"`
+}
+
+// RestartResult describes the recovery after the coordinator is killed and restarted. Times are in ms since the kill.
+type RestartResult struct {
+	ServingAfter float64 `json:"serves_after_ms"`
+	LastAck      float64 `json:"last_ack_after_ms"`
+	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
+	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
+	// LastVerdict is the time until the last probe verdict arrived on the WatchProbes stream.
+	LastVerdict float64 `json:"last_verdict_after_ms"`
+	// LateAcks counts the agents that could not renew their lease within the lease TTL.
+	LateAcks int `json:"late_acks"`
+	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
+	LateVerdicts int `json:"late_verdicts"`
+	// Missing counts the verdicts that the probe watch never delivered.
+	Missing int `json:"missing_verdicts"`
+	// Flips counts how often the API watch showed a false probe failure, or replaced a correct verdict with an unknown one.
+	Flips int `json:"verdict_flips"`
+	// NodeFlips counts the node updates with a verdict other than Ready.
+	NodeFlips int `json:"node_flips"`
+	// NodeCauses counts the same node updates as NodeFlips, grouped by verdict and cause. It is nil if NodeFlips is 0.
+	NodeCauses map[string]int `json:"node_causes"`
+	// Watches is the number of times that the probe watch was opened.
+	Watches int `json:"watches"`
+	// wrong counts the probe verdicts that are incorrect or missing when the test ends.
+	wrong int
+}
+
+func (r *measurement) rate() float64    { return float64(r.Ingested) / r.Seconds }
+func (r *measurement) offered() float64 { return float64(r.Offered) / r.Seconds }
+func (r *measurement) busy() *float64 {
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds)
+}
+
+func (r *measurement) cpu() *float64 {
+	if r.Ingested <= 0 {
+		return nil
+	}
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds*1e6/r.rate())
+}
+
+func (r *measurement) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
+func (r *measurement) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
+
+// ifKnown returns &value, or nil if raw is negative. A negative measurement means "unknown".
+func ifKnown[N int64 | time.Duration, T any](raw N, value T) *T {
+	if raw < 0 {
+		return nil
+	}
+	return &value
+}
+
+// knownMedian returns the median and the range of one measurement across all runs. Both are nil if the measurement is unknown in any run.
+func knownMedian[T int64 | float64](runs []measurement, of func(*measurement) *T) (*T, *harness.Spread) {
+	for i := range runs {
+		if of(&runs[i]) == nil {
+			return nil, nil
+		}
+	}
+	spread := harness.SpreadOf(runs, func(r *measurement) float64 { return float64(*of(r)) })
+	return new(harness.Median(runs, func(r *measurement) T { return *of(r) })), &spread
+}
+
+func (t *Test) result(o *outcome) *Result {
+	cfg, runs := &t.cfg, o.runs
+	r := &Result{
+		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: harness.Median(runs, (*measurement).rate),
+		Offered:         harness.Median(runs, (*measurement).offered),
+		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
+		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
+		Duration: harness.Median(runs, func(r *measurement) float64 { return r.Seconds }),
+		WarmUp:   cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
+		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
+	}
+	rate, cpu := harness.SpreadOf(runs, (*measurement).rate), (*harness.Spread)(nil)
+	r.CPU, cpu = knownMedian(runs, (*measurement).cpu)
+	r.Busy, _ = knownMedian(runs, (*measurement).busy)
+	r.RSS, _ = knownMedian(runs, (*measurement).rss)
+	r.Anon, _ = knownMedian(runs, (*measurement).anon)
+	r.Spread = map[string]*harness.Spread{"results_per_second": &rate, "cpu_us_per_result": cpu}
+	r.Saturated = r.ResultsPerSecond < 0.95*r.Offered
+	for i := range runs {
+		at := &runs[i]
+		r.Runs = append(r.Runs, RunFigures{at.rate(), at.offered(), at.cpu(), at.rss(), at.Seconds})
+	}
+	if cfg.Churn {
+		t.addResilience(r, o)
+	}
+	return r
+}
+
+func msOf(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
+
+func (r *measurement) writes() float64 { return float64(r.Writes) / r.Seconds }
+
+// addResilience turns the result of an ingest test into that of a fleet test.
+func (t *Test) addResilience(r *Result, o *outcome) {
+	r.Resilience = &Resilience{Churn: o.churned, Restart: o.restarted, Failures: []string{}}
+	r.Test, r.CPUCores, r.Writes = "fleet", r.Busy, harness.Median(o.runs, (*measurement).writes)
+	r.Spread["etcd_writes_per_second"] = new(harness.SpreadOf(o.runs, (*measurement).writes))
+	fail := func(n int, what string) {
+		if n > 0 {
+			r.Failures = append(r.Failures, fmt.Sprintf("%d %s", n, what))
+		}
+	}
+	if r.External == nil {
+		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
+		for i := range o.runs {
+			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
+		}
+	}
+	if s := r.Restart; s != nil {
+		r.LastAck = &s.LastAck
+		fail(s.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
+		if s.CorrectAfter == nil {
+			r.Failures = append(r.Failures, "some verdicts never recovered after the kill")
+		} else if took := time.Duration(*s.CorrectAfter * float64(time.Millisecond)); took > t.cfg.Period {
+			r.Failures = append(r.Failures, fmt.Sprintf("verdicts took %v to recover after the kill, longer than the period of %v",
+				took.Round(time.Millisecond), t.cfg.Period))
+		}
+		fail(s.Missing, "verdicts never reached the watcher")
+		fail(s.Flips, "verdicts flipped")
+		fail(s.NodeFlips, "node verdicts were not Ready")
+		fail(s.wrong-s.Missing, "verdicts were wrong at the end")
+	}
+}

@@ -1,0 +1,28 @@
+package harness
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestChildGetsItsJobAndCPUsAndReportsItsFailure(t *testing.T) {
+	cpus, _, err := SplitCPUs(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const script = `read job; echo "$job"; read query; echo "{\"cpus\": $(nproc)}"; read eof; echo no luck >&2; exit 3`
+	p, err := Start([]string{"/bin/sh", "-c", script}, cpus, []int{7})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var job []int
+	if err := p.Receive(&job); err != nil || !slices.Equal(job, []int{7}) {
+		t.Errorf("the job is %v, %v", job, err)
+	}
+	if counts, err := p.Counts(); err != nil || counts["cpus"] != 1 {
+		t.Errorf("the counts are %v, %v; want one CPU", counts, err)
+	}
+	if p.Finish("the shell", &err); err == nil || err.Error() != "the shell: exit status 3: no luck" {
+		t.Errorf("%v, want the exit status and stderr", err)
+	}
+}

@@ -1,0 +1,55 @@
+// Package harness has what the load tests share: child processes, readings of the machine, statistics and report pages.
+//
+// The measured component and its load run in separate child processes, so that their CPU time and memory don't mix. Parent and
+// child exchange lines of JSON, and a child exits when its stdin is closed. In the packages of the tests, the package-level Run
+// functions are the children's entry points.
+package harness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// Limits of the tests' settings.
+const (
+	MaxRuns = 100
+	// MinPeriod is the shortest probe period that the API allows.
+	MinPeriod   = 100 * time.Millisecond
+	MaxPeriod   = time.Hour
+	MaxDuration = 24 * time.Hour
+)
+
+// ProbeTimeout is the timeout of every probe. It is Kubernetes' default.
+const ProbeTimeout = time.Second
+
+// SampleInterval is the time between progress samples.
+const SampleInterval = time.Second
+
+// ErrNoData means that a test ended before it measured anything, or that no probe was due during the measurement.
+var ErrNoData = errors.New("nothing was measured: the test ended early, or no probe was due during the measurement")
+
+// ErrUnsupported means that the test can't run on this machine or as this user.
+var ErrUnsupported = errors.New("not supported")
+
+// CheckRange returns an error if v is less than lo or greater than hi. The error contains the name of the setting.
+func CheckRange[T int | time.Duration](name string, v, lo, hi T) error {
+	if v < lo || v > hi {
+		return fmt.Errorf("%s %v: must be %v to %v", name, v, lo, hi)
+	}
+	return nil
+}
+
+// Parallel calls do for each index from 0 to n-1, with at most limit calls at a time. The first error cancels the context of the
+// other calls, and is returned.
+func Parallel(ctx context.Context, limit, n int, do func(ctx context.Context, i int) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(limit)
+	for i := range n {
+		g.Go(func() error { return do(ctx, i) })
+	}
+	return g.Wait()
+}

@@ -1,0 +1,124 @@
+// Package harnesstest has the checks that the tests of several load tests share.
+package harnesstest
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+// Retry runs a measurement up to three times, until it succeeds. The callback returns an empty string on success. A busy machine
+// can spoil one measurement, but a real bug causes a failure every time.
+func Retry(t *testing.T, run func() (wrong string)) {
+	t.Helper()
+	for n, wrong := 1, run(); wrong != ""; n, wrong = n+1, run() {
+		if n == 3 {
+			t.Error(wrong)
+			return
+		}
+		t.Logf("once more: %s", wrong)
+	}
+}
+
+// CheckKeys fails t unless the golden file lists exactly the JSON keys of the result. With -update, it rewrites the file.
+func CheckKeys(t *testing.T, golden string, result any) {
+	t.Helper()
+	var value any
+	b, err := json.Marshal(result)
+	must(t, err)
+	must(t, json.Unmarshal(b, &value))
+	got := strings.Join(slices.Compact(slices.Sorted(slices.Values(keys("", value)))), "")
+	if *update {
+		must(t, os.WriteFile(golden, []byte(got), 0o644))
+	}
+	if want, err := os.ReadFile(golden); err != nil || got != string(want) {
+		t.Errorf("%v; %s has\n%s\nthe result has\n%s", err, golden, want, got)
+	}
+}
+
+// keys returns one line with the path of each plain value in v.
+func keys(path string, v any) (all []string) {
+	switch v := v.(type) {
+	case map[string]any:
+		for k, below := range v {
+			all = append(all, keys(path+"."+k, below)...)
+		}
+	case []any:
+		for _, below := range v {
+			all = append(all, keys(path+"[]", below)...)
+		}
+	default:
+		all = []string{path + "\n"}
+	}
+	return all
+}
+
+// CheckKilledParent starts the test binary with the given arguments. That process must run a load test in the temporary directory
+// dir, and print a line when it measures. CheckKilledParent then kills it, and fails t if processes or files remain.
+func CheckKilledParent(t *testing.T, dir string, args ...string) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], args...)
+	out, err := cmd.StdoutPipe()
+	must(t, err)
+	must(t, cmd.Start())
+	_, err = out.Read(make([]byte, 1))
+	must(t, err)
+	started := slices.Concat(Processes(t, cmd.Process.Pid, ""), Processes(t, 0, dir+"/muster-loadtest-"))
+	must(t, cmd.Process.Kill())
+	_ = cmd.Wait()
+	if len(started) < 2 {
+		t.Fatalf("%v: its processes are %v, want the measured process and its load", args, started)
+	}
+	end := time.Now().Add(20 * time.Second)
+	for ; slices.ContainsFunc(started, func(pid int) bool { return parentOf(pid) >= 0 }); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("%v: of %v some live on", args, started)
+		}
+	}
+	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
+		t.Errorf("%v: left behind: %v, %v", args, left, err)
+	}
+}
+
+// Processes returns the live processes whose command line contains text. Unless parent is 0, it returns only children of parent.
+func Processes(t *testing.T, parent int, text string) (pids []int) {
+	t.Helper()
+	all, err := os.ReadDir("/proc")
+	must(t, err)
+	for _, d := range all {
+		pid, _ := strconv.Atoi(d.Name()) // 0 for other files, and no process has that PID
+		argv, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		line, of := strings.ReplaceAll(string(argv), "\x00", " "), parentOf(pid)
+		if of >= 0 && (parent == 0 || of == parent) && strings.Contains(line, text) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// parentOf returns the PID of a process's parent, or -1 if the process does not exist or is a zombie.
+func parentOf(pid int) (parent int) {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	_, rest, _ := strings.Cut(string(stat), ") ")
+	var state string
+	if _, err := fmt.Sscan(rest, &state, &parent); err != nil || state == "Z" {
+		return -1
+	}
+	return parent
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

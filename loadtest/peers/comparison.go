@@ -1,0 +1,362 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/loadtest/probes"
+)
+
+// Names of the programs whose probe performance is compared.
+const (
+	musterName   = "muster"
+	kubeletName  = "kubelet"
+	blackboxName = "blackbox_exporter"
+)
+
+// load is a workload that each prober runs in a comparison.
+type load struct {
+	// Kind is probes.KindHTTP or probes.KindTCP.
+	Kind string
+	// Targets is the number of probes, from 1 to probes.MaxTargets.
+	Targets int
+	// Period is the probe period, from 1 s to harness.MaxPeriod. It must be whole seconds, as the kubelet requires.
+	Period time.Duration
+}
+
+// parseLoad parses KIND:TARGETS:PERIOD, for example http:10000:10s.
+func parseLoad(text string) (load, error) {
+	kind, rest, _ := strings.Cut(text, ":")
+	number, every, _ := strings.Cut(rest, ":")
+	targets, err := strconv.Atoi(number)
+	period, errPeriod := time.ParseDuration(every)
+	if errors.Join(err, errPeriod) != nil {
+		return load{}, fmt.Errorf("load %q: want KIND:TARGETS:PERIOD, such as http:10000:10s", text)
+	}
+	l := load{kind, targets, period}
+	return l, l.check()
+}
+
+func (l load) check() error {
+	switch {
+	case l.Kind != probes.KindHTTP && l.Kind != probes.KindTCP:
+		return fmt.Errorf("load %v: kind %q: want %s or %s", l, l.Kind, probes.KindHTTP, probes.KindTCP)
+	case l.Targets < 1 || l.Targets > probes.MaxTargets:
+		return fmt.Errorf("load %v: targets %d: must be 1 to %d", l, l.Targets, probes.MaxTargets)
+	case l.Period < time.Second || l.Period > harness.MaxPeriod || l.Period%time.Second != 0:
+		return fmt.Errorf("load %v: period %v: must be whole seconds, 1s to %v", l, l.Period, harness.MaxPeriod)
+	}
+	return nil
+}
+
+// String formats the load in the syntax that parseLoad accepts.
+func (l load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
+
+// wantRate returns the number of attempts per second that the load demands.
+func (l load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
+
+// defaultLoads are the probe workloads of a large node and of a smaller node. The last workload is more than most probers can
+// handle on one CPU.
+var defaultLoads = []load{
+	{probes.KindHTTP, 10_000, 10 * time.Second}, {probes.KindHTTP, 1000, 10 * time.Second},
+	{probes.KindTCP, 10_000, 10 * time.Second}, {probes.KindTCP, 1000, 10 * time.Second},
+	{probes.KindHTTP, 10_000, time.Second},
+}
+
+// config configures a comparison of muster's prober with others.
+type config struct {
+	Loads []load
+	// Rounds is the number of times that each prober is measured under each load, from 1 to harness.MaxRuns.
+	Rounds int
+	// Duration is the length of one measurement, from 1 s to harness.MaxPeriod.
+	Duration time.Duration
+	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may also be a name to look up in PATH. If blackbox_exporter
+	// is not found, the comparison runs without it.
+	Muster, Kubelet, Blackbox string
+	// ScrapeArgv is the command line of a program that calls runScraper.
+	ScrapeArgv []string
+}
+
+func (c *config) check() error {
+	if len(c.Loads) == 0 {
+		return errors.New("loads: want at least one")
+	}
+	if err := cmp.Or(harness.CheckRange("rounds", c.Rounds, 1, harness.MaxRuns),
+		harness.CheckRange("duration", c.Duration, time.Second, harness.MaxPeriod)); err != nil {
+		return err
+	}
+	for _, l := range c.Loads {
+		if err := l.check(); err != nil {
+			return err
+		}
+	}
+	for _, program := range []string{c.Muster, c.Kubelet} {
+		if _, err := os.Stat(program); err != nil {
+			return fmt.Errorf("%w: \"make bench-peers\" builds it", err)
+		}
+	}
+	return nil
+}
+
+// result is the result of comparing muster with other probers.
+type result struct {
+	Machine  harness.Machine
+	Rounds   int
+	Duration time.Duration
+	// Versions contains the version of each measured prober, except for muster.
+	Versions map[string]string
+	// Skipped maps each prober that was not measured to the reason.
+	Skipped map[string]string
+	Loads   []loadFigures
+}
+
+// loadFigures contains the measurements of all probers under one workload.
+type loadFigures struct {
+	Load load
+	// ByProber maps the name of a prober to its measurements, with one entry per round.
+	ByProber map[string][]figures
+}
+
+// figures contains the measurements of one prober in one measurement window.
+type figures struct {
+	Seconds float64
+	// Attempts is the number of connections that the target server accepted during the measurement.
+	Attempts int64
+	// CPU is the prober's user and system time.
+	CPU time.Duration
+	// Others is the CPU time that other programs used on the same core as the prober.
+	Others time.Duration
+	// RSS is the peak resident memory in bytes, sampled once per second.
+	RSS int64
+	// Anon is like RSS, but excludes memory that is backed by files.
+	Anon int64
+	// Reported is the number of attempts that the prober counted, including the warm-up.
+	Reported int64
+	// Failed is the number of attempts that the prober counted as failed.
+	Failed int64
+	// Connections is the number of connections that the target server counted, including the warm-up.
+	Connections int64
+	// Missed counts the attempts that did not start within one period. It is negative for probers other than muster.
+	Missed int64
+	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is negative for probers other than muster.
+	LagP99 float64
+}
+
+func (f *figures) rate() float64 { return float64(f.Attempts) / f.Seconds }
+
+// perProbe returns the CPU time per attempt in µs.
+func (f *figures) perProbe() float64 { return float64(f.CPU) / 1000 / float64(max(f.Attempts, 1)) }
+
+func (f *figures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
+
+// busy and others return the percentage of the prober's core that the prober and other programs used.
+func (f *figures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
+func (f *figures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
+
+// progress is reported after each measurement window.
+type progress struct {
+	Load          load
+	Prober        string
+	Round, Rounds int
+	Figures       figures
+}
+
+// comparison compares muster's prober with the kubelet's and with blackbox_exporter. It can be run only once.
+type comparison struct {
+	cfg config
+	// cpu is the CPU on which the measured prober runs. All other child processes run on otherCPUs.
+	cpu        int
+	otherCPUs  []int
+	contenders []contender
+	result     result
+}
+
+// newComparison validates cfg and locates the executables of the other probers.
+func newComparison(cfg config) (*comparison, error) {
+	if err := cfg.check(); err != nil {
+		return nil, err
+	}
+	cpus, others, err := harness.SplitCPUs(1)
+	if err != nil {
+		return nil, err
+	}
+	if len(others) == 0 {
+		return nil, fmt.Errorf("the comparison needs at least two CPUs, one for the prober and one for the targets: %w", harness.ErrUnsupported)
+	}
+	p := &comparison{cfg: cfg, cpu: cpus[0], otherCPUs: others, result: result{
+		Machine: harness.ThisMachine(), Rounds: cfg.Rounds, Duration: cfg.Duration, Versions: map[string]string{}, Skipped: map[string]string{},
+	}}
+	if p.result.Versions[kubeletName], err = kubeletVersion(cfg.Kubelet); err != nil {
+		return nil, err
+	}
+	p.contenders = []contender{{musterName, p.startMuster}, {kubeletName, p.startKubelet}}
+	program, err := exec.LookPath(cfg.Blackbox)
+	if err != nil {
+		p.result.Skipped[blackboxName] = fmt.Sprintf("%s not found: run apt-get install prometheus-blackbox-exporter, or set --blackbox",
+			cfg.Blackbox)
+		return p, nil
+	}
+	if p.cfg.Blackbox, err = filepath.Abs(program); err != nil {
+		return nil, err
+	}
+	if p.result.Versions[blackboxName], err = blackboxVersion(p.cfg.Blackbox); err != nil {
+		return nil, err
+	}
+	p.contenders = append(p.contenders, contender{blackboxName, p.startBlackbox})
+	return p, nil
+}
+
+// estimatedDuration returns roughly how long run takes.
+func (p *comparison) estimatedDuration() time.Duration {
+	var all time.Duration
+	for _, l := range p.cfg.Loads {
+		for _, of := range p.contenders {
+			all += warmUp(of.name, l) + p.cfg.Duration + time.Second
+		}
+	}
+	return all * time.Duration(p.cfg.Rounds)
+}
+
+// run runs the comparison and reports each measurement to the callback. All child processes have exited when run returns.
+func (p *comparison) run(ctx context.Context, report func(progress)) (*result, error) {
+	for _, l := range p.cfg.Loads {
+		f, err := p.measureLoad(ctx, l, report)
+		if err != nil {
+			return nil, err
+		}
+		p.result.Loads = append(p.result.Loads, *f)
+	}
+	p.result.Machine.LoadAfter = harness.LoadAverage()
+	return &p.result, nil
+}
+
+// measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
+// changes in the machine's speed affect all probers equally.
+func (p *comparison) measureLoad(ctx context.Context, l load, report func(progress)) (*loadFigures, error) {
+	f := &loadFigures{Load: l, ByProber: map[string][]figures{}}
+	argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}
+	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
+	targets, ports := map[string]*harness.Child{}, map[string]int{}
+	for _, of := range p.contenders {
+		target, byKind, err := harness.StartReady("start the targets", argv, p.otherCPUs, nil)
+		if err != nil {
+			return nil, err
+		}
+		defer func() { _ = target.Stop() }()
+		targets[of.name], ports[of.name] = target, int(byKind[l.Kind])
+	}
+	for round := range p.cfg.Rounds {
+		for i := range p.contenders {
+			of := p.contenders[(i+round)%len(p.contenders)]
+			window, err := p.measureWindow(ctx, of, l, targets[of.name], ports[of.name], round)
+			if err != nil {
+				return nil, fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
+			}
+			f.ByProber[of.name] = append(f.ByProber[of.name], *window)
+			report(progress{l, of.name, round + 1, p.cfg.Rounds, *window})
+		}
+	}
+	return f, nil
+}
+
+// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
+// probed server counts the connections.
+func (p *comparison) measureWindow(
+	ctx context.Context, of contender, l load, target *harness.Child, port, round int,
+) (f *figures, err error) {
+	first, err := probes.Connections(target)
+	if err != nil {
+		return nil, err
+	}
+	r, err := of.start(l, port, round)
+	if err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, r.child.CloseStdin)()
+	defer func() { err = errors.Join(err, r.child.Stop()) }()
+	if !wake.Sleep(ctx, warmUp(of.name, l)) {
+		return nil, ctx.Err()
+	}
+	from, err := p.snapshot(target, r.pid)
+	if err != nil {
+		return nil, err
+	}
+	f = &figures{Missed: -1, LagP99: -1}
+	for to := from; ; {
+		left := p.cfg.Duration - to.at.Sub(from.at)
+		if left <= 0 {
+			f.Seconds, f.Attempts, f.CPU = to.at.Sub(from.at).Seconds(), to.connections-from.connections, to.usage.CPUSince(from.usage)
+			f.Others = max(0, to.cpuBusy-from.cpuBusy-f.CPU)
+			break
+		}
+		if !wake.Sleep(ctx, min(left, harness.SampleInterval)) {
+			return nil, ctx.Err()
+		}
+		if to, err = p.snapshot(target, r.pid); err != nil {
+			return nil, err
+		}
+		f.RSS, f.Anon = max(f.RSS, to.usage.RSS), max(f.Anon, to.usage.Anon)
+	}
+	if f.Attempts == 0 {
+		return nil, errors.New("no probe reached its target")
+	}
+	last, err := r.count(r.child, target, f)
+	f.Connections = last - first
+	return f, err
+}
+
+// proberSnapshot has a prober's resource usage and connection count at one point in time.
+type proberSnapshot struct {
+	at          time.Time
+	connections int64
+	usage       harness.Usage
+	// cpuBusy is the time that all processes together used on the prober's CPU, with a resolution of 10 ms.
+	cpuBusy time.Duration
+}
+
+func (p *comparison) snapshot(target *harness.Child, pid int) (l proberSnapshot, err error) {
+	if l.connections, err = probes.Connections(target); err != nil {
+		return l, err
+	}
+	l.at = time.Now()
+	if l.usage, err = harness.ProcessUsage(pid); err != nil {
+		return l, err
+	}
+	l.cpuBusy, err = harness.CPUBusyTime(p.cpu)
+	return l, err
+}
+
+// warmUp returns how long a prober takes to reach a steady rate. muster and the kubelet need a full period, because they start
+// their probes gradually. blackbox_exporter receives requests at the full rate from the start.
+func warmUp(name string, l load) time.Duration {
+	if name == blackboxName {
+		return 2 * time.Second
+	}
+	return max(l.Period+time.Second, 3*time.Second)
+}
+
+// names returns the measured probers, starting with muster.
+func (r *result) names() []string {
+	all := []string{musterName, kubeletName, blackboxName}
+	return slices.DeleteFunc(all, func(n string) bool { return n != musterName && r.Versions[n] == "" })
+}
+
+// String formats the measurements as one progress line.
+func (p progress) String() string {
+	f := &p.Figures
+	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  "+
+		"%.3f connections/attempt  %d failed",
+		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
+		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
+}

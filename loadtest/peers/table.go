@@ -1,0 +1,180 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// busyThreshold is a percentage of the CPU core on which the prober runs. If other programs use at least this much, the report
+// warns that the machine was busy.
+const busyThreshold = 5
+
+// These fractions decide when the comparison table shows a note:
+//   - countTolerance: how much the attempt counts of a prober and its target may differ.
+//   - rateTolerance: how far a prober may fall below the requested rate.
+const countTolerance, rateTolerance = 0.02, 0.05
+
+// ratios compares two lists of results item by item. For each index i, it returns figure(of[i]) / figure(to[i]).
+func ratios(of, to []figures, figure func(*figures) float64) []float64 {
+	all := make([]float64, min(len(of), len(to)))
+	for i := range all {
+		all[i] = figure(&of[i]) / figure(&to[i])
+	}
+	return all
+}
+
+// formatRange formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if the minimum and maximum are
+// equal after formatting.
+func formatRange(all []float64, format func(float64) string) string {
+	value := func(f *float64) float64 { return *f }
+	text, s := format(harness.Median(all, value)), harness.SpreadOf(all, value)
+	if lo, hi := format(s.Min), format(s.Max); lo != hi {
+		return fmt.Sprintf("%s (%s–%s)", text, lo, hi)
+	}
+	return text
+}
+
+func formatRangeOf(runs []figures, figure func(*figures) float64, format func(float64) string) string {
+	all := make([]float64, len(runs))
+	for i := range runs {
+		all[i] = figure(&runs[i])
+	}
+	return formatRange(all, format)
+}
+
+// thousands rounds v and adds separators, as in 12,345.
+func thousands(v float64) string {
+	text := fmt.Sprintf("%.0f", v)
+	for i := len(text) - 3; i > 0; i -= 3 {
+		text = text[:i] + "," + text[i:]
+	}
+	return text
+}
+
+// formatRatio formats a ratio, with one decimal if it is below 10.
+func formatRatio(v float64) string {
+	if v >= 9.95 {
+		return harness.Whole(v) + "×"
+	}
+	return fmt.Sprintf("%.1f×", v)
+}
+
+// markdown formats the comparison as a table with a caption. The caption describes the test setup and shows the given command line.
+func (r *result) markdown(command string) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n",
+		command, r.rounds(), r.Machine.CPU, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Go)
+	for _, name := range []string{kubeletName, blackboxName} {
+		if v := r.Versions[name]; v != "" {
+			fmt.Fprintf(&b, "%s: %s.\n", name, v)
+		} else if why := r.Skipped[name]; why != "" {
+			fmt.Fprintf(&b, "%s: not measured (%s).\n", name, why)
+		}
+	}
+	all := r.figures()
+	used, peak := harness.Median(all, (*figures).others), harness.SpreadOf(all, (*figures).others).Max
+	fmt.Fprintf(&b, "Other programs used %.0f%% of the prober's CPU in the median window, and at most %.0f%%.", used, peak)
+	if used >= busyThreshold {
+		b.WriteString("\n**These figures are from a busy machine**: CPU times are too high, rates are too low, and ratios are approximate.")
+	}
+	b.WriteString("\n\n| load | prober | CPU per probe, µs | ÷ muster | probes per second | CPU, % | anonymous memory, MiB | ÷ muster |\n")
+	b.WriteString("|---|---|---|---|---|---|---|---|\n")
+	for _, l := range r.Loads {
+		what := fmt.Sprintf("%s, %s at %gs", strings.ToUpper(l.Load.Kind), thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
+		for _, name := range r.names() {
+			runs, muster := l.ByProber[name], l.ByProber[musterName]
+			cpu, memory := "1", "1"
+			if name != musterName {
+				cpu, memory = formatRange(ratios(runs, muster, (*figures).perProbe), formatRatio),
+					formatRange(ratios(runs, muster, (*figures).anonMiB), formatRatio)
+			}
+			rate := formatRangeOf(runs, (*figures).rate, thousands)
+			if harness.Median(runs, (*figures).rate) < (1-rateTolerance)*l.Load.wantRate() {
+				rate += " of " + thousands(l.Load.wantRate())
+			}
+			if failed := failedPercent(runs); failed > 0 {
+				rate += fmt.Sprintf(", %.2g %% failed", failed)
+			}
+			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n",
+				what, name, formatRangeOf(runs, (*figures).perProbe, thousands), cpu, rate,
+				formatRangeOf(runs, (*figures).busy, harness.Whole), formatRangeOf(runs, (*figures).anonMiB, harness.Whole), memory)
+			what = ""
+		}
+	}
+	if notes := r.notes(); len(notes) > 0 {
+		b.WriteString("\n" + strings.Join(notes, "\n") + "\n")
+	}
+	return b.String()
+}
+
+func (r *result) rounds() string {
+	if r.Rounds == 1 {
+		return fmt.Sprintf("one round, windows of %v", r.Duration)
+	}
+	return fmt.Sprintf("medians of %d rounds, with minimum and maximum, windows of %v", r.Rounds, r.Duration)
+}
+
+// figures returns the measurements of every prober under every workload.
+func (r *result) figures() (all []figures) {
+	for _, l := range r.Loads {
+		for _, name := range r.names() {
+			all = append(all, l.ByProber[name]...)
+		}
+	}
+	return all
+}
+
+// failedPercent returns the percentage of attempts that the prober reported as failed.
+func failedPercent(runs []figures) float64 {
+	failed, all := int64(0), int64(0)
+	for _, f := range runs {
+		failed, all = failed+f.Failed, all+f.Reported
+	}
+	return float64(failed) / float64(max(all, 1)) * 100
+}
+
+// notes returns the notes that are printed below the table. They show how late muster's attempts started. They also report if a
+// prober and its target counted different numbers of attempts.
+func (r *result) notes() (notes []string) {
+	for _, l := range r.Loads {
+		missed, lag := int64(0), formatRangeOf(l.ByProber[musterName], func(f *figures) float64 { return f.LagP99 },
+			func(v float64) string { return fmt.Sprintf("%.1f", v) })
+		for _, f := range l.ByProber[musterName] {
+			missed += f.Missed
+		}
+		notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
+		for _, name := range r.names() {
+			seen := harness.Median(l.ByProber[name], func(f *figures) float64 { return float64(f.Connections) / float64(max(f.Reported, 1)) })
+			if seen < 1-countTolerance || seen > 1+countTolerance {
+				if name == kubeletName {
+					name = "the kubelet"
+				}
+				notes = append(notes, fmt.Sprintf("- %s: the target saw %.2f connections per attempt that %s reported.", l.Load, seen, name))
+			}
+		}
+	}
+	return notes
+}
+
+// Marker lines that enclose the generated table in a document.
+const (
+	beginMarker = "<!-- begin: written by make bench-peers -->"
+	endMarker   = "<!-- end: written by make bench-peers -->"
+)
+
+// errNoMarkers means that a document does not have exactly one pair of marker lines.
+var errNoMarkers = errors.New("want one line " + beginMarker + " and one " + endMarker + " after it")
+
+// insert replaces the content between beginMarker and endMarker with the given text, and returns the new document.
+func insert(document []byte, text string) ([]byte, error) {
+	begin, end := bytes.Index(document, []byte(beginMarker+"\n")), bytes.Index(document, []byte(endMarker+"\n"))
+	if bytes.Count(document, []byte(beginMarker)) != 1 || bytes.Count(document, []byte(endMarker)) != 1 || begin < 0 || end < begin {
+		return nil, errNoMarkers
+	}
+	return slices.Concat(document[:begin+len(beginMarker)+1], []byte("\n"+strings.TrimSpace(text)+"\n\n"), document[end:]), nil
+}
