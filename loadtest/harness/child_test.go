@@ -26,3 +26,9 @@ func TestChildGetsItsJobAndCPUsAndReportsItsFailure(t *testing.T) {
 		t.Errorf("%v, want the exit status and stderr", err)
 	}
 }
+
+func TestChildThatExitsBeforeItsFirstLineIsNotReady(t *testing.T) {
+	if _, _, err := StartReady("start it", []string{"/bin/true"}, nil, nil); err == nil || err.Error() != "start it: no error was reported" {
+		t.Errorf("%v, want the prefix and a cause", err)
+	}
+}

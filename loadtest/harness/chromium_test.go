@@ -298,3 +298,15 @@ func TestBrowserCheckDetectsBrokenReports(t *testing.T) {
 		})
 	}
 }
+
+func TestEveryReportHasItsTableAndThePlottingLibrary(t *testing.T) {
+	for _, r := range reports {
+		var page strings.Builder
+		err := r.write(&page)
+		for _, want := range []string{`<table class="figures">`, aMachine().CPU + ", 2 CPUs", "var uPlot="} {
+			if err != nil || !strings.Contains(page.String(), want) {
+				t.Errorf("%s: %v; want %q in the page", r.name, err, want)
+			}
+		}
+	}
+}

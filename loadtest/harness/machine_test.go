@@ -45,3 +45,16 @@ func TestSplitCPUsGivesTheLastToTheMeasuredProcess(t *testing.T) {
 		t.Errorf("without pinning: %#v and %v, %v", measured, others, err)
 	}
 }
+
+func TestMachineIsDescribedAndItsUtilizationIsAFraction(t *testing.T) {
+	busy, err := TrackUtilization()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m := ThisMachine(); m.CPU == "" || m.Kernel == "" || m.MemoryBytes < 1<<20 {
+		t.Errorf("%+v", m)
+	}
+	if used, err := busy(); err != nil || used < 0 || used > 1 {
+		t.Errorf("utilization %v, %v", used, err)
+	}
+}
