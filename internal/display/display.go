@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -158,4 +159,49 @@ func IntOrPercent(v *musterv1.IntOrPercent) string {
 		return fmt.Sprint(k.Value)
 	}
 	return "N/A"
+}
+
+// ShortDuration rounds d to about three significant digits.
+func ShortDuration(d time.Duration) time.Duration {
+	switch {
+	case d > time.Second:
+		return d.Round(10 * time.Millisecond)
+	case d > time.Millisecond:
+		return d.Round(10 * time.Microsecond)
+	}
+	return d.Round(time.Microsecond)
+}
+
+// OneLine replaces control characters with spaces, so that untrusted text cannot break a table or send escape sequences.
+func OneLine(s string) string {
+	return strings.TrimSpace(strings.Map(func(r rune) rune {
+		if r < ' ' || r == 0x7f {
+			return ' '
+		}
+		return r
+	}, s))
+}
+
+// Timestamp formats t as RFC 3339 with fractional seconds. It returns nil if t is nil.
+func Timestamp(t *timestamppb.Timestamp) *string {
+	if t == nil {
+		return nil
+	}
+	return new(t.AsTime().UTC().Format(time.RFC3339Nano))
+}
+
+// Micros converts d to microseconds. It returns nil if d is nil, so that a missing measurement is null and not 0.
+func Micros(d *durationpb.Duration) *float64 {
+	if d == nil {
+		return nil
+	}
+	return new(float64(d.AsDuration()) / float64(time.Microsecond))
+}
+
+// Millis is like Micros, but converts to milliseconds.
+func Millis(d *durationpb.Duration) *float64 {
+	if d == nil {
+		return nil
+	}
+	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }

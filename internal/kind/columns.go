@@ -12,7 +12,7 @@ type Column struct {
 }
 
 // column declares one table column. M is the protobuf message that each row displays.
-type column[M Message] struct {
+type column[M any] struct {
 	name string
 	wide bool
 	cell func(M) string

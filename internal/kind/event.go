@@ -15,7 +15,7 @@ import (
 // Event records something that happened to an object. Only agents and the coordinator write events.
 var Event = declare(declaration[*spec.Event, *musterv1.Event]{
 	Info: Info{
-		Name: "Event", PluralName: "Events", ShortNames: []string{"ev"}, Namespaced: true,
+		Name: "Event", PluralName: "Events", ShortNames: []string{"ev"}, Namespaced: true, Unlabeled: true,
 		Family: "events",
 		Roles:  Roles{Read: identity.RoleViewer},
 	},

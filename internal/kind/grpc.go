@@ -40,22 +40,21 @@ func (k *Kind) FullMethod(v Verb) string {
 // ObjectField returns the name of the field that contains the object in requests and responses, such as "config_map".
 func (k *Kind) ObjectField() string { return k.method(Get).Output().Fields().Get(0).TextName() }
 
-func (k *Kind) service() protoreflect.ServiceDescriptor {
-	return k.message.ProtoReflect().Descriptor().ParentFile().Services().ByName(protoreflect.Name(k.Name + "Service"))
-}
-
 func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
 	noun := k.Name
 	if v == List || v == Watch {
 		noun = k.PluralName
 	}
-	return k.service().Methods().ByName(protoreflect.Name(string(v) + noun))
+	return k.service.Methods().ByName(protoreflect.Name(string(v) + noun))
 }
 
 // Call calls the kind's gRPC method for the given verb, such as GetPod. The verb must not be Watch.
+//
+// Call does not support read-only kinds, because a Response can't hold their objects. Pass the result of RequestMessage to
+// client.List or client.Watch instead, which work for every kind.
 func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, req Request) (resp Response, err error) {
 	m := k.method(v)
-	if m == nil {
+	if m == nil || k.ReadOnly {
 		return resp, status.Errorf(codes.Unimplemented, "%s have no %s method", k.Plural(), v)
 	}
 	out := newMessage(m.Output())
@@ -85,7 +84,7 @@ type Handlers struct {
 // implements every method.
 func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc {
 	desc := &grpc.ServiceDesc{
-		ServiceName: string(k.service().FullName()), Metadata: k.service().ParentFile().Path(),
+		ServiceName: string(k.service.FullName()), Metadata: k.service.ParentFile().Path(),
 		HandlerType: typed.HandlerType, Methods: slices.Clone(typed.Methods), Streams: slices.Clone(typed.Streams),
 	}
 	for v, handle := range map[Verb]Handler{Get: h.Get, List: h.List, Create: h.Create, Update: h.Update, Delete: h.Delete} {

@@ -8,14 +8,20 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
 func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	owners := map[string]*Kind{}
-	for _, k := range All() {
-		for _, name := range append([]string{k.Singular(), k.Plural(), "family " + k.Family}, k.ShortNames...) {
+	for _, k := range Listable() {
+		names := append([]string{k.Singular(), k.Plural()}, k.ShortNames...)
+		if !k.ReadOnly {
+			names = append(names, "family "+k.Family)
+		}
+		for _, name := range names {
 			if other := owners[name]; other != nil && other != k {
 				t.Errorf("%s and %s share %q", other.Name, k.Name, name)
 			}
@@ -82,7 +88,7 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 				}
 				continue
 			}
-			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, object, true, true}, &Request{})
+			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, "c", 1, 1, object, true, true}, &Request{})
 			check(m.Output(), &Response{object, 1, []string{"w", "x"}, []Message{object, object}, "token", 2, 3}, &Response{})
 		}
 	}
@@ -90,8 +96,43 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 
 func TestObjectWithOnlyANameCanBeEncoded(t *testing.T) {
 	for _, k := range All() {
-		if object, err := k.Encode(k.NewMessage(spec.ObjectName{Name: "a"})); err != nil || object["kind"] != k.Name {
+		if object, err := k.Encode(k.NewMessage(spec.ObjectName{Name: "a"})); err != nil || object.(manifest.JSON)["kind"] != k.Name {
 			t.Errorf("%s: got %v, %v", k.Name, object, err)
+		}
+	}
+}
+
+func TestEveryKindShowsTheObjectsOfItsList(t *testing.T) {
+	for _, k := range Listable() {
+		object := newMessage(k.method(List).Output().Fields().Get(0).Message())
+		if k.ReadOnly {
+			if value, err := k.Encode(object); value == nil || err != nil {
+				t.Errorf("%s: Encode returned %v, %v", k.Name, value, err)
+			}
+		}
+		if id, row := k.ID(object), k.Row(object); id.Name != "" || len(row) != len(k.Columns) {
+			t.Errorf("%s: ID %v, row %q for the columns %v", k.Name, id, row, k.Columns)
+		}
+	}
+}
+
+func TestRequestsOfReadOnlyKindsCarryTheFilter(t *testing.T) {
+	const liveness, failure = musterv1.ProbeKind_PROBE_KIND_LIVENESS, musterv1.ProbeResult_PROBE_RESULT_FAILURE
+	req := Request{
+		Namespace: "ns", Name: "web", LabelSelector: "k=v", Node: "n", InvolvedKind: "Pod", PageSize: 5,
+		Container: "c", ProbeKind: liveness, Verdict: failure,
+	}
+	filter := &musterv1.ProbeFilter{
+		Namespace: "ns", Pod: "web", LabelSelector: "k=v", Node: "n", Container: "c", Kind: liveness, Verdict: failure,
+	}
+	for _, c := range []struct{ got, want proto.Message }{
+		{Probe.RequestMessage(List, req), &musterv1.ListProbesRequest{Filter: filter, PageSize: 5}},
+		{Probe.RequestMessage(Watch, req), &musterv1.WatchProbesRequest{Filter: filter}},
+		{Failover.RequestMessage(List, req), &musterv1.ListFailoversRequest{Namespace: "ns", Pod: "web"}},
+		{Member.RequestMessage(List, req), &musterv1.ListMembersRequest{}},
+	} {
+		if !proto.Equal(c.got, c.want) {
+			t.Errorf("got %T %[1]v, want %T %[2]v", c.got, c.want)
 		}
 	}
 }

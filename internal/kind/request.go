@@ -3,6 +3,7 @@ package kind
 import (
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -12,21 +13,26 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag is the name
-// of a protobuf field; see the .proto files for its meaning. A method ignores any field that does not exist in its request
-// message.
+// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag lists the
+// names of a protobuf field; see the .proto files for its meaning. A method ignores any field that does not exist in its
+// request message.
 type Request struct {
 	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
 	Namespace string `proto:"namespace"`
-	Name      string `proto:"name"`
+	Name      string `proto:"name,pod"`
 	UID       string `proto:"uid"`
 
 	LabelSelector string `proto:"label_selector"`
-	Node          string `proto:"node"` // pods and events only
+	Node          string `proto:"node"` // pods, events and probes only
 	InvolvedKind  string `proto:"kind"` // events only
 	PageSize      int32  `proto:"page_size"`
 	PageToken     string `proto:"page_token"`
 	Revision      int64  `proto:"revision"`
+
+	// These fields filter probes.
+	Container string               `proto:"container"`
+	ProbeKind musterv1.ProbeKind   `proto:"kind"`
+	Verdict   musterv1.ProbeResult `proto:"verdict"`
 
 	Object       Message
 	AllowMissing bool `proto:"allow_missing"`
@@ -69,7 +75,8 @@ func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
 		switch {
 		case f.Message() == nil || f.Message().Fields().ByName("meta") == nil:
-			return field.Tag.Get("proto") == f.TextName()
+			isEnum := field.Type.Implements(reflect.TypeFor[protoreflect.Enum]()) // "kind" is a string for events, and an enum for probes
+			return slices.Contains(strings.Split(field.Tag.Get("proto"), ","), f.TextName()) && isEnum == (f.Enum() != nil)
 		case f.IsList():
 			return field.Name == "Objects"
 		}

@@ -180,7 +180,7 @@ type object struct {
 	lenient      bool
 }
 
-func (x object) ref() string { return x.kind.singular + "/" + x.name }
+func (x object) ref() string { return x.kind.Singular() + "/" + x.name }
 
 // apply stores the object, or performs the requested dry run.
 func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
@@ -273,7 +273,7 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	if !x.kind.supports(kind.Create) {
 		return x.update(ctx, c, true)
 	}
-	r, err := x.kind.call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
+	r, err := x.kind.Call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
 	applied, warnings := x.kind.item(r.Object), r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.kind != podKind {
@@ -331,7 +331,7 @@ func (e *unschedulableError) Error() string {
 
 // update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
-	r, err := x.kind.call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
+	r, err := x.kind.Call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
 	return outcome{done: display.EnumWord(r.Result.String(), "WRITE_RESULT_"), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
 }
 

@@ -16,6 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // Main runs a client command and returns its exit status.
@@ -336,8 +337,8 @@ func TestAPIErrorsSuggestNextStep(t *testing.T) {
 func TestTypesHaveKubectlsNames(t *testing.T) {
 	for word, want := range map[string]*objectType{
 		"po": podKind, "pod": podKind, "pods": podKind, "Pods": podKind, "no": nodeKind, "nodes": nodeKind, "deploy": deploymentKind,
-		"deployment": deploymentKind, "deployments.apps": deploymentKind, "ev": eventKind, "events": eventKind, "member": memberKind,
-		"probes": probeKind, "failover": failoverKind,
+		"deployment": deploymentKind, "deployments.apps": deploymentKind, "ev": eventKind, "events": eventKind, "member": typeOf(kind.Member),
+		"probes": probeKind, "failover": typeOf(kind.Failover),
 	} {
 		if got, err := kindOf(word); got != want {
 			t.Errorf("kindOf(%q) = %v, %v", word, got, err)

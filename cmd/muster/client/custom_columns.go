@@ -76,7 +76,7 @@ func (p *printer) customRows(items []item, options printers.PrintOptions) error 
 			if err != nil {
 				return fmt.Errorf("column %s of %s: %w", c.name, i.ref(), err)
 			}
-			cells = append(cells, oneLine(display.OrNone(strings.Join(each(found, scalarText), ","))))
+			cells = append(cells, display.OneLine(display.OrNone(strings.Join(each(found, scalarText), ","))))
 		}
 		fmt.Fprintln(p.table, strings.Join(cells, "\t"))
 	}
@@ -190,12 +190,12 @@ func checkFields(k *objectType, terms []fieldTerm) error {
 	if k == podKind {
 		supported = slices.Concat(fieldsToSelect, podFieldsToSelect)
 	}
-	if len(terms) > 0 && (k == memberKind || k == probeKind || k == failoverKind) {
-		return cli.Usagef("--field-selector: %s have no such fields", k.plural)
+	if len(terms) > 0 && k.ReadOnly {
+		return cli.Usagef("--field-selector: %s have no such fields", k.Plural())
 	}
 	for _, t := range terms {
 		if !slices.Contains(supported, t.path) {
-			return cli.Usagef("--field-selector: %s cannot be selected by %s: want one of %s", k.plural, t.path, strings.Join(supported, ", "))
+			return cli.Usagef("--field-selector: %s cannot be selected by %s: want one of %s", k.Plural(), t.path, strings.Join(supported, ", "))
 		}
 	}
 	return nil

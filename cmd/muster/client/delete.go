@@ -79,7 +79,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		for _, n := range named {
 			switch {
 			case !n.kind.supports(kind.Delete):
-				return cli.Usagef("%s cannot be deleted", n.kind.plural)
+				return cli.Usagef("%s cannot be deleted", n.kind.Plural())
 			case d.secondCopy && (n.kind != podKind || n.name == ""):
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
@@ -131,12 +131,12 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
-						w.kind.singular, w.name, o.timeout, w.kind.singular, w.name)
+						w.kind.Singular(), w.name, o.timeout, w.kind.Singular(), w.name)
 				}
 				return err
 			}
 		}
-		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.singular, w.name)
+		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.Singular(), w.name)
 	}
 	return reportedIf(failed)
 }
@@ -160,7 +160,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
 		return "", err
 	}
-	r, err := t.kind.call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})
+	r, err := t.kind.Call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})
 	if err != nil {
 		return "", err
 	}
@@ -197,9 +197,9 @@ func selectorOf(d *musterv1.Deployment) string {
 // waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an object with another UID has
 // taken the name.
 func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) error {
-	q := query{namespace: t.namespace, name: t.name}
-	if !t.kind.namespaced {
-		q.namespace = ""
+	q := query{Request: kind.Request{Namespace: t.namespace, Name: t.name}}
+	if !t.kind.Namespaced {
+		q.Namespace = ""
 	}
 	exists := false
 	return follow(ctx, c, t.kind, q, func(ch change) (bool, error) {

@@ -36,8 +36,8 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.declared == nil || obj.kind == eventKind {
-			return cli.Usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
+		if obj.kind.ReadOnly || obj.kind == eventKind {
+			return cli.Usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.Plural(), obj.kind.Plural())
 		}
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
@@ -112,7 +112,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	default:
 		d.columns(i)
 	}
-	events := kind.Request{Namespace: i.namespace, InvolvedKind: t.kind.title, Name: t.name}
+	events := kind.Request{Namespace: i.namespace, InvolvedKind: t.kind.Name, Name: t.name}
 	list, _, err := listAll[*musterv1.Event](ctx, c, kind.Event, events)
 	if err != nil {
 		return "", err
@@ -123,11 +123,10 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 
 // probeStates returns the states of a pod's probes, keyed by "CONTAINER/KIND".
 func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
-	all, _, err := listPages[*musterv1.ProbeState](ctx, c,
-		&musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize})
+	all, _, err := listAll[*musterv1.ProbeState](ctx, c, kind.Probe, kind.Request{Namespace: t.namespace, Name: t.name})
 	by := map[string]*musterv1.ProbeState{}
 	for _, p := range all {
-		by[p.GetContainer()+"/"+probeKindName(p.GetKind())] = p
+		by[p.GetContainer()+"/"+display.ProbeKind(p.GetKind())] = p
 	}
 	return by, err
 }
@@ -148,7 +147,7 @@ func (d *description) line(level int, key string, values ...string) {
 		if i > 0 {
 			head = ""
 		}
-		text := fmt.Sprintf("%s%-*s %s", indent, 17-len(indent), head, oneLine(v))
+		text := fmt.Sprintf("%s%-*s %s", indent, 17-len(indent), head, display.OneLine(v))
 		d.b.WriteString(strings.TrimRight(text, " ") + "\n")
 	}
 }
@@ -180,7 +179,7 @@ func (d *description) head(level int, name string) {
 // columns writes a generic description that works for any kind. It shows the object's metadata and the columns of its table row.
 func (d *description) columns(i item) {
 	d.meta(i.object.GetMeta())
-	for n, c := range i.kind.columns {
+	for n, c := range i.kind.Columns {
 		if c.Name != "NAME" && c.Name != "AGE" {
 			d.line(0, c.Name[:1]+strings.ToLower(c.Name[1:]), i.cells[n])
 		}
@@ -207,7 +206,7 @@ func (d *description) conditions(conditions []*musterv1.Condition) {
 		return
 	}
 	d.table("Conditions", []string{"TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}, each(conditions, func(c *musterv1.Condition) []string {
-		return []string{c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), oneLine(c.GetMessage())}
+		return []string{c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), display.OneLine(c.GetMessage())}
 	}))
 }
 
@@ -217,7 +216,7 @@ func (d *description) events(events []*musterv1.Event) {
 		if e.GetCount() > 1 {
 			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), display.Age(e.GetFirstTime()))
 		}
-		return []string{e.GetType(), e.GetReason(), seen, e.GetSource(), oneLine(e.GetMessage())}
+		return []string{e.GetType(), e.GetReason(), seen, e.GetSource(), display.OneLine(e.GetMessage())}
 	}))
 }
 

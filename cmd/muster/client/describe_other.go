@@ -169,13 +169,13 @@ func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, si
 		d.b.WriteString("  <none>\n")
 	}
 	for _, k := range slices.Sorted(maps.Keys(texts)) {
-		fmt.Fprintf(&d.b, "  %s:\n", oneLine(k))
+		fmt.Fprintf(&d.b, "  %s:\n", display.OneLine(k))
 		for line := range strings.SplitSeq(strings.TrimRight(texts[k], "\n"), "\n") {
-			fmt.Fprintf(&d.b, "    %s\n", oneLine(line))
+			fmt.Fprintf(&d.b, "    %s\n", display.OneLine(line))
 		}
 	}
 	for _, k := range slices.Sorted(maps.Keys(sizes)) {
-		fmt.Fprintf(&d.b, "  %s: %d bytes\n", oneLine(k), sizes[k])
+		fmt.Fprintf(&d.b, "  %s: %d bytes\n", display.OneLine(k), sizes[k])
 	}
 }
 

@@ -128,7 +128,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	for _, k := range probesOf(c) {
 		lines := []string{probeText(k.probe)}
 		if st := probes[c.GetName()+"/"+strings.ToLower(k.name)]; st != nil {
-			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", probeVerdict(st), display.Age(st.GetSince()), probeLast(st)))
+			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", display.ProbeVerdict(st), display.Age(st.GetSince()), display.ProbeLast(st)))
 		}
 		d.line(2, k.name, lines...)
 	}
@@ -271,4 +271,14 @@ func (d *description) command(c *musterv1.Container) {
 	} else if len(c.GetArgs()) > 0 {
 		d.line(2, "Args", quoteArgs(c.GetArgs()))
 	}
+}
+
+func restartPolicy(p musterv1.RestartPolicy) string {
+	switch p {
+	case musterv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
+		return "OnFailure"
+	case musterv1.RestartPolicy_RESTART_POLICY_NEVER:
+		return "Never"
+	}
+	return "Always"
 }

@@ -130,7 +130,7 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if r.err == nil {
 		out.applied, r.err = yaml.Marshal(after)
 	}
-	out.name = x.kind.title + "." + strings.TrimPrefix(x.namespace+"."+x.name, ".")
+	out.name = x.kind.Name + "." + strings.TrimPrefix(x.namespace+"."+x.name, ".")
 	return r
 }
 

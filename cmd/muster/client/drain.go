@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wake"
@@ -180,7 +181,7 @@ func (d *drain) report(l remaining, why string) error {
 	all := l.all()
 	fmt.Fprintf(d.o.env.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		fmt.Fprintln(d.o.env.Stderr, oneLine(all[name]))
+		fmt.Fprintln(d.o.env.Stderr, display.OneLine(all[name]))
 	}
 	return cli.ErrReported
 }
@@ -192,7 +193,7 @@ func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 		phase := p.GetStatus().GetPhase()
 		stays := p.GetMeta().GetOwner() == nil && (phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED)
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
-			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, oneLine(p.GetStatus().GetMessage()))
+			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, display.OneLine(p.GetStatus().GetMessage()))
 		}
 		if stays {
 			delete(d.evicted, p.GetMeta().GetUid())
@@ -311,7 +312,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	}
 	if d.lastError[m.GetUid()] != text {
 		d.lastError[m.GetUid()] = text
-		fmt.Fprintln(d.o.env.Stderr, oneLine(text)+again)
+		fmt.Fprintln(d.o.env.Stderr, display.OneLine(text)+again)
 	}
 	return nil
 }

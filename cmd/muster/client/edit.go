@@ -31,7 +31,7 @@ func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change fu
 		if err != nil {
 			return kind.Response{}, err
 		}
-		r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
+		r, err := t.kind.Call(ctx, c, kind.Update, kind.Request{Object: i.object})
 		if try == maxEdits || reason.Of(err) != "REVISION_CONFLICT" || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
 			return r, err
 		}

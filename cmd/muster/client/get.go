@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -62,21 +63,24 @@ type getFlags struct {
 
 // query builds the query for kind k from the flags. It rejects flags that do not apply to k.
 func (o *options) query(k *objectType, g getFlags) (query, error) {
-	q := query{namespace: o.namespace, selector: o.selector, failing: g.failing, container: g.container}
-	if o.allNamespaces || !k.namespaced {
-		q.namespace = ""
+	q := query{Request: kind.Request{Namespace: o.namespace, LabelSelector: o.selector, Container: g.container}}
+	if g.failing {
+		q.Verdict = musterv1.ProbeResult_PROBE_RESULT_FAILURE
+	}
+	if o.allNamespaces || !k.Namespaced {
+		q.Namespace = ""
 	}
 	if k != probeKind && (g.failing || g.container != "" || g.kind != "") {
-		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.plural)
+		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.Plural())
 	}
 	if k != eventKind && g.involved != "" {
-		return q, cli.Usagef("--for is for events, not for %s", k.plural)
+		return q, cli.Usagef("--for is for events, not for %s", k.Plural())
 	}
-	if o.selector != "" && (k == memberKind || k == failoverKind || k == eventKind) {
-		return q, cli.Usagef("-l: %s have no labels", k.plural)
+	if o.selector != "" && k.Unlabeled {
+		return q, cli.Usagef("-l: %s have no labels", k.Plural())
 	}
 	var err error
-	if q.probe, err = parseProbeKind(g.kind); err != nil {
+	if q.ProbeKind, err = parseProbeKind(g.kind); err != nil {
 		return q, err
 	}
 	if g.involved != "" {
@@ -117,7 +121,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 		if obj.name != "" && o.selector != "" {
 			return cli.Usagef("a name and -l cannot be used together")
 		}
-		if obj.name != "" && o.allNamespaces && obj.kind.namespaced {
+		if obj.name != "" && o.allNamespaces && obj.kind.Namespaced {
 			return cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 		}
 	}
@@ -190,9 +194,9 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		if err != nil {
 			return err
 		}
-		q.name = obj.name
+		q.Name = obj.name
 		if obj.name != "" && obj.kind.supports(kind.Get) {
-			i, err := obj.kind.find(ctx, c, q.namespace, obj.name)
+			i, err := obj.kind.find(ctx, c, q.Namespace, obj.name)
 			if _, gone := errors.AsType[*notFoundError](err); gone {
 				if !g.ignoreMissing {
 					fmt.Fprintln(o.env.Stderr, err)
@@ -216,8 +220,8 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		return err
 	}
 	for _, i := range items {
-		if i.object != nil && i.object.GetMeta().GetAnnotations()[spec.AnnotationUnreadable] != "" {
-			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), oneLine(i.object.GetMeta().GetAnnotations()[spec.AnnotationUnreadable]))
+		if why := i.meta().GetAnnotations()[spec.AnnotationUnreadable]; why != "" {
+			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), display.OneLine(why))
 			missing = true
 		}
 	}
@@ -240,17 +244,17 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.
 func (o *options) printNoObjects(objects []objectName, g getFlags) error {
 	k := objects[0].kind
-	what := k.plural
+	what := k.Plural()
 	for n, obj := range objects[1:] {
 		if obj.kind != objects[n].kind {
-			what += ", " + obj.kind.plural
+			what += ", " + obj.kind.Plural()
 		}
 	}
 	if g.failing {
 		what = "failing " + what
 	}
 	where := ""
-	if k.namespaced && !o.allNamespaces {
+	if k.Namespaced && !o.allNamespaces {
 		where = fmt.Sprintf(" in namespace %q (-A shows all)", o.namespace)
 	}
 	_, err := fmt.Fprintf(o.env.Stderr, "no %s%s\n", what, where)

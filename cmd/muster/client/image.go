@@ -92,7 +92,7 @@ func (i nodeImage) names() []string {
 func (i nodeImage) value() any {
 	return map[string]any{
 		"node": i.node, "id": i.GetId(), "tags": append([]string{}, i.GetTags()...), "digests": append([]string{}, i.GetDigests()...),
-		"size_bytes": i.GetSizeBytes(), "last_used": timeText(i.GetLastUseTime()), "in_use": i.GetInUse(),
+		"size_bytes": i.GetSizeBytes(), "last_used": display.Timestamp(i.GetLastUseTime()), "in_use": i.GetInUse(),
 	}
 }
 

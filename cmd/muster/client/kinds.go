@@ -21,7 +21,9 @@ type item struct {
 	kind            *objectType
 	namespace, name string
 	uid             string
-	// object is the API object. It is nil for the types in views.go, such as probes and failovers.
+	// id is unique among the items of one kind.
+	id kind.ID
+	// object is the API object. It is nil for read-only kinds, such as probes and failovers.
 	object kind.Message
 	// cells is the object's table row, including the columns that only "-o wide" shows.
 	cells []string
@@ -30,27 +32,20 @@ type item struct {
 }
 
 // ref returns TYPE/NAME, such as "pod/web".
-func (i *item) ref() string { return i.kind.singular + "/" + i.name }
+func (i *item) ref() string { return i.kind.Singular() + "/" + i.name }
 
-// id returns a key that is unique among the items of one kind.
-func (i *item) id() string {
-	id := i.namespace + "/" + i.name
-	if i.kind == probeKind { // all probes of a pod have the same name, so add the container and the probe kind
-		id += "/" + i.cells[1] + "/" + i.cells[2]
+// meta returns the object's metadata, or nil for a read-only kind.
+func (i *item) meta() *musterv1.ObjectMeta {
+	if i.object == nil {
+		return nil
 	}
-	return id
+	return i.object.GetMeta()
 }
 
 // query selects objects of one kind.
 type query struct {
-	// An empty namespace, name or selector matches all objects.
-	namespace string
-	name      string
-	selector  string
-	// The next three fields apply only to queries for probes.
-	failing   bool
-	container string
-	probe     musterv1.ProbeKind
+	// Request has the filter. An empty field matches all objects.
+	kind.Request
 	// involved, if set, limits a list of events to those about this object.
 	involved objectName
 }
@@ -62,87 +57,57 @@ type change struct {
 	item item
 }
 
-// objectType describes a TYPE argument of a command. It is either a kind that is declared in internal/kind, or one of the
-// read-only types in views.go.
-type objectType struct {
-	// title is the type's name in the API, such as "Pod".
-	title string
-	// singular and plural are the type's names on the command line.
-	singular, plural string
-	short            []string
-	namespaced       bool
-	columns          []kind.Column
-	// declared is the kind's declaration in internal/kind. It is nil for the types in views.go, which instead set listFunc.
-	declared *kind.Kind
-	listFunc func(context.Context, *client, query) ([]item, int64, error)
-}
+// objectType describes a TYPE argument of a command. It adds the client's operations to a kind.
+type objectType struct{ *kind.Kind }
 
-var kinds = append(each(kind.All(), func(k *kind.Kind) *objectType {
-	return &objectType{
-		title: k.Name, singular: k.Singular(), plural: k.Plural(), short: k.ShortNames, namespaced: k.Namespaced, columns: k.Columns, declared: k,
-	}
-}), memberKind, probeKind, failoverKind)
+var kinds = each(kind.Listable(), func(k *kind.Kind) *objectType { return &objectType{k} })
 
-// These are the kinds from internal/kind that some commands treat specially.
+// These are the kinds that some commands treat specially.
 var (
-	podKind, deploymentKind         = typeOf(kind.Pod), typeOf(kind.Deployment)
-	serviceKind, endpointsKind      = typeOf(kind.Service), typeOf(kind.Endpoints)
-	secretKind, nodeKind, eventKind = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
+	podKind, deploymentKind, probeKind = typeOf(kind.Pod), typeOf(kind.Deployment), typeOf(kind.Probe)
+	serviceKind, endpointsKind         = typeOf(kind.Service), typeOf(kind.Endpoints)
+	secretKind, nodeKind, eventKind    = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
 )
 
 func typeOf(k *kind.Kind) *objectType {
-	return kinds[slices.IndexFunc(kinds, func(t *objectType) bool { return t.declared == k })]
+	return kinds[slices.IndexFunc(kinds, func(t *objectType) bool { return t.Kind == k })]
 }
 
 // supports reports whether the API has the standard method v for the type.
-func (k *objectType) supports(v kind.Verb) bool {
-	return k.declared != nil && k.declared.FullMethod(v) != "" || v == kind.Watch && k == probeKind
-}
-
-// call calls a standard API method, such as Get or Update. The type must be declared in internal/kind.
-func (k *objectType) call(ctx context.Context, c *client, v kind.Verb, req kind.Request) (kind.Response, error) {
-	return k.declared.Call(ctx, c, v, req)
-}
+func (k *objectType) supports(v kind.Verb) bool { return k.FullMethod(v) != "" }
 
 // item prepares an API object for printing. If the object is nil, it returns an empty item.
-func (k *objectType) item(object kind.Message) item {
-	if object == nil {
+func (k *objectType) item(m proto.Message) item {
+	if m == nil {
 		return item{kind: k}
 	}
-	m := object.GetMeta()
-	return item{
-		kind: k, namespace: m.GetNamespace(), name: m.GetName(), uid: m.GetUid(), object: object,
-		cells: k.declared.Row(object), value: func() any { return kubernetesValue(k.declared, object) },
+	id := k.ID(m)
+	i := item{kind: k, namespace: id.Namespace, name: id.Name, id: id, cells: k.Row(m), value: func() any { return jsonValue(k.Kind, m) }}
+	if object, ok := m.(kind.Message); ok {
+		i.object, i.uid = object, object.GetMeta().GetUid()
 	}
+	return i
 }
 
 func (k *objectType) request(q query) kind.Request {
-	req := kind.Request{Namespace: q.namespace, Name: q.name, LabelSelector: q.selector}
 	if k == eventKind { // events are filtered by the object that they are about
-		if req.Name = q.involved.name; q.involved.kind != nil {
-			req.InvolvedKind = q.involved.kind.title
+		if q.Name = q.involved.name; q.involved.kind != nil {
+			q.InvolvedKind = q.involved.kind.Name
 		}
 	}
-	return req
+	return q.Request
 }
 
 func (k *objectType) get(ctx context.Context, c *client, namespace, name string) (item, error) {
-	r, err := k.call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
+	r, err := k.Call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
 	return k.item(r.Object), err
 }
 
 // list returns the matching objects in display order, and the revision after which a watch can start.
 func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int64, error) {
-	if k.declared != nil {
-		objects, revision, err := listAll[kind.Message](ctx, c, k.declared, k.request(q))
-		// Filter by name here, because the API can't do that for lists of events and nodes.
-		return slices.DeleteFunc(each(objects, k.item), func(i item) bool { return q.name != "" && i.name != q.name }), revision, err
-	}
-	items, revision, err := k.listFunc(ctx, c, q)
-	for i := range items {
-		items[i].kind = k
-	}
-	return items, revision, err
+	objects, revision, err := listAll[proto.Message](ctx, c, k.Kind, k.request(q))
+	// Filter by name here, because the API can't do that for lists of events, nodes and members.
+	return slices.DeleteFunc(each(objects, k.item), func(i item) bool { return q.Name != "" && i.name != q.Name }), revision, err
 }
 
 // allKinds lists the types that "muster get all" shows.
@@ -159,7 +124,7 @@ var unbuiltKinds = map[string]string{
 func kindOf(word string) (*objectType, error) {
 	name, _, _ := strings.Cut(strings.ToLower(word), ".")
 	for _, k := range kinds {
-		if name == k.singular || name == k.plural || slices.Contains(k.short, name) {
+		if name == k.Singular() || name == k.Plural() || slices.Contains(k.ShortNames, name) {
 			return k, nil
 		}
 	}
@@ -169,7 +134,7 @@ func kindOf(word string) (*objectType, error) {
 	return nil, cli.Usagef("unknown type %q: want one of %s", word, strings.Join(typeNames(), ", "))
 }
 
-func typeNames() []string { return each(kinds, func(k *objectType) string { return k.plural }) }
+func typeNames() []string { return each(kinds, func(k *objectType) string { return k.Plural() }) }
 
 // objectName is a parsed TYPE or TYPE/NAME argument. An empty name means all objects of the type.
 type objectName struct {
@@ -241,10 +206,11 @@ func (k *objectType) notFound(namespace, name string) error {
 }
 
 func (e *notFoundError) Error() string {
-	if !e.kind.namespaced {
-		return fmt.Sprintf(`%s %q not found: "muster get %s" lists them`, e.kind.singular, e.name, e.kind.plural)
+	if !e.kind.Namespaced {
+		return fmt.Sprintf(`%s %q not found: "muster get %s" lists them`, e.kind.Singular(), e.name, e.kind.Plural())
 	}
-	return fmt.Sprintf(`%s %q not found in namespace %q: "muster get %s -A" lists them`, e.kind.singular, e.name, e.namespace, e.kind.plural)
+	return fmt.Sprintf(`%s %q not found in namespace %q: "muster get %s -A" lists them`,
+		e.kind.Singular(), e.name, e.namespace, e.kind.Plural())
 }
 
 // GRPCStatus gives the error the code NotFound, like the API error that it replaces.
@@ -263,8 +229,8 @@ func listPages[M proto.Message](ctx context.Context, c *client, req proto.Messag
 	return objects, revision, nil
 }
 
-// listAll is like listPages, for a kind that is declared in internal/kind.
-func listAll[M kind.Message](ctx context.Context, c *client, k *kind.Kind, req kind.Request) (objects []M, revision int64, err error) {
+// listAll is like listPages, for the standard List method of a kind.
+func listAll[M proto.Message](ctx context.Context, c *client, k *kind.Kind, req kind.Request) (objects []M, revision int64, err error) {
 	req.PageSize = pageSize
 	return listPages[M](ctx, c, k.RequestMessage(kind.List, req))
 }

@@ -34,16 +34,17 @@ func (u unreadable) MarshalJSON() ([]byte, error) {
 	return json.Marshal(u.approximation)
 }
 
-// kubernetesValue returns an object as "-o json" prints it.
-func kubernetesValue(k *kind.Kind, pb kind.Message) any {
+// jsonValue returns an object as "-o json" prints it.
+func jsonValue(k *kind.Kind, pb proto.Message) any {
 	value, err := k.Encode(pb)
 	if err == nil {
 		return value
 	}
 	known := proto.CloneOf(pb)
 	clearUnknownEnums(known.ProtoReflect())
-	value, _ = k.Encode(known) // value is nil if one of the cleared enum fields has no default
-	return unreadable{err, value}
+	value, _ = k.Encode(known)
+	approximation, _ := value.(manifest.JSON) // nil if one of the cleared enum fields has no default
+	return unreadable{err, approximation}
 }
 
 // clearUnknownEnums clears every enum field whose value this client does not know. It does so in m and in all nested messages.

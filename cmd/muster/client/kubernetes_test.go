@@ -113,9 +113,9 @@ func TestDeploymentsAndBudgetsRoundTrip(t *testing.T) {
 	for i, o := range decode([]byte(rolling)) {
 		var printed any
 		if o.Kind == "PodDisruptionBudget" {
-			printed = kubernetesValue(kind.PodDisruptionBudget, wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
+			printed = jsonValue(kind.PodDisruptionBudget, wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
 		} else {
-			printed = kubernetesValue(kind.Deployment, wire.DeploymentToProto(o.Value.(*spec.Deployment)))
+			printed = jsonValue(kind.Deployment, wire.DeploymentToProto(o.Value.(*spec.Deployment)))
 		}
 		text, err := json.Marshal(printed)
 		if err != nil {
@@ -141,7 +141,7 @@ func TestPodManifestRoundTrips(t *testing.T) {
 		return p
 	}
 	applied := decode([]byte(everything))
-	text, err := json.Marshal(kubernetesValue(kind.Pod, wire.PodToProto(applied)))
+	text, err := json.Marshal(jsonValue(kind.Pod, wire.PodToProto(applied)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -162,8 +162,8 @@ func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {
 
 // No cluster-wide kind can be used in a manifest yet, so this test pretends that pods are cluster-wide.
 func TestClusterWideObjectHasNoNamespace(t *testing.T) {
-	podKind.namespaced = false
-	defer func() { podKind.namespaced = true }()
+	podKind.Namespaced = false
+	defer func() { podKind.Namespaced = true }()
 	const text = "{apiVersion: v1, kind: Pod, metadata: {name: p, namespace: a}, spec: {containers: [{name: c, command: [x]}]}}"
 	s := newShell(t, newFake())
 	if got := s.runWith(text, "diff", "-n", "b", "-f", "-"); !strings.Contains(got.stdout, "applied/Pod.p\n") {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -140,7 +141,7 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 	}
 	for _, obj := range objects {
 		if !obj.kind.supports(kind.Update) || obj.kind == endpointsKind {
-			return cli.Usagef("%s cannot be %s", obj.kind.plural, m.done)
+			return cli.Usagef("%s cannot be %s", obj.kind.Plural(), m.done)
 		}
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
@@ -164,7 +165,7 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 
 // editMeta applies the changes to one object and prints the result.
 func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaFlags, changes []metaChange, t objectRef) error {
-	ref := t.kind.singular + "/" + t.name
+	ref := t.kind.Singular() + "/" + t.name
 	var after map[string]string
 	var missing []string
 	set := false
@@ -233,7 +234,7 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 			indent = " "
 		}
 		for _, key := range slices.Sorted(maps.Keys(after)) {
-			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, oneLine(after[key]))
+			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, display.OneLine(after[key]))
 		}
 	}
 	return nil

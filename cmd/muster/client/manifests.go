@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -131,7 +132,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			if f.Errors[i].Warning {
 				line = "warning: " + strings.TrimPrefix(f.Errors[i].Path+": ", ": ") + f.Errors[i].Message
 			}
-			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, oneLine(line))
+			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, display.OneLine(line))
 		}
 		namespace, err := o.namespaceOf(&f)
 		if err != nil {
@@ -149,7 +150,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			return nil, false, err
 		}
 		f.Value.ObjectMeta().Namespace = namespace
-		if x.value = x.kind.declared.ToProto(f.Value); f.ReplicasOmitted {
+		if x.value = x.kind.ToProto(f.Value); f.ReplicasOmitted {
 			x.value.(*musterv1.Deployment).Spec.Replicas = nil
 		}
 		objects = append(objects, x)
@@ -174,14 +175,14 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		case f.Kind == "List" && !f.Failed():
 			continue // skip the List itself, because its items are decoded as separate objects
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
-			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
+			ref := display.OneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil:
 			fmt.Fprintf(o.env.Stderr, "%s: the document needs a known kind and a name\n", f.Source)
 			bad = true
 		case nerr != nil:
-			fmt.Fprintf(o.env.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)
+			fmt.Fprintf(o.env.Stderr, "%s: %s/%s: %v\n", f.Source, k.Singular(), f.Name, nerr)
 			bad = true
 		default:
 			targets = append(targets, objectRef{k, namespace, f.Name})
@@ -192,7 +193,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 
 // namespaceOf returns the namespace of a decoded object, or "" if its kind is cluster-wide. It fails if the manifest conflicts with -n.
 func (o *options) namespaceOf(f *manifest.Object) (string, error) {
-	if k, err := kindOf(f.Kind); err == nil && !k.namespaced {
+	if k, err := kindOf(f.Kind); err == nil && !k.Namespaced {
 		return "", nil
 	}
 	own := f.Namespace

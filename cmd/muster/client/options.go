@@ -97,8 +97,8 @@ func (o *options) checkSelection(verb string, objects []objectName, all bool) er
 	for _, obj := range objects {
 		switch {
 		case obj.name == "" && o.selector == "" && !all:
-			return cli.Usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.plural)
-		case obj.name != "" && (o.selector != "" || all || o.allNamespaces && obj.kind.namespaced):
+			return cli.Usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.Plural())
+		case obj.name != "" && (o.selector != "" || all || o.allNamespaces && obj.kind.Namespaced):
 			return cli.Usagef("a name cannot be used together with -l, --all or -A")
 		}
 	}

@@ -166,7 +166,7 @@ func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector
 		}
 	}
 	if best == nil {
-		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.kind.singular, t.name)
+		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.kind.Singular(), t.name)
 	}
 	return best, nil
 }

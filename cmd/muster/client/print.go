@@ -17,6 +17,7 @@ import (
 	"k8s.io/cli-runtime/pkg/printers"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/display"
 )
 
 // formats lists the output formats of "muster get". A format with "=…" takes a template as its argument. If the format's name
@@ -109,7 +110,7 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 func (p *printer) valueOf(i item) any {
 	v := i.value()
 	if u, ok := v.(unreadable); ok && u.approximation != nil {
-		fmt.Fprintf(p.warnings, "%s: warning: %s; showing defaults instead\n", i.ref(), oneLine(u.explain().Error()))
+		fmt.Fprintf(p.warnings, "%s: warning: %s; showing defaults instead\n", i.ref(), display.OneLine(u.explain().Error()))
 	}
 	return v
 }
@@ -171,7 +172,7 @@ func (p *printer) tables(items []item) error {
 func (p *printer) rows(items []item) error {
 	options := p.options
 	options.NoHeaders = options.NoHeaders || p.table != nil
-	options.WithNamespace = options.WithNamespace && items[0].kind.namespaced
+	options.WithNamespace = options.WithNamespace && items[0].kind.Namespaced
 	options.Wide = p.format == "wide"
 	if p.table == nil {
 		p.table = printers.GetNewTabWriter(p.out)
@@ -188,7 +189,7 @@ func (p *printer) rows(items []item) error {
 
 func (p *printer) standardRows(items []item, options printers.PrintOptions) error {
 	var t metav1.Table
-	for _, c := range items[0].kind.columns {
+	for _, c := range items[0].kind.Columns {
 		column := metav1.TableColumnDefinition{Name: c.Name}
 		if c.Wide {
 			column.Priority = 1
@@ -196,11 +197,8 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 		t.ColumnDefinitions = append(t.ColumnDefinitions, column)
 	}
 	for _, i := range items {
-		meta := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Namespace: i.namespace}}
-		if i.object != nil {
-			meta.Labels = i.object.GetMeta().GetLabels()
-		}
-		cells := each(i.cells, func(cell string) any { return oneLine(cell) })
+		meta := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Namespace: i.namespace, Labels: i.meta().GetLabels()}}
+		cells := each(i.cells, func(cell string) any { return display.OneLine(cell) })
 		if p.withKind && cells[0] == i.name {
 			cells[0] = i.ref()
 		}
@@ -244,7 +242,7 @@ func align(lines [][]string, widths []int) string {
 // printFields prints "key: value" lines, with the values starting at the given column.
 func printFields(out io.Writer, column int, fields [][2]string) error {
 	for _, f := range fields {
-		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", oneLine(f[1])); err != nil {
+		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", display.OneLine(f[1])); err != nil {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 )
 
 func probeCommand(o *options) *cobra.Command {
@@ -71,7 +72,7 @@ func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.List
 		}
 	}
 	if o.output == "json" {
-		return jsonLines(o.env.Stdout, each(r.GetResults(), attemptValue))
+		return jsonLines(o.env.Stdout, each(r.GetResults(), display.AttemptValue))
 	}
 	if len(earlier) > 0 {
 		fmt.Fprintln(o.env.Stdout)
@@ -86,8 +87,9 @@ func printChanges(o *options, changes []*musterv1.VerdictChange) error {
 	}
 	header := []string{"TIME", "NODE", "CONTAINER", "KIND", "VERDICT", "REASON", "CAUSE"}
 	return table(o.env.Stdout, header, each(changes, func(c *musterv1.VerdictChange) []string {
-		at, kind := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000"), probeKindName(c.GetKind())
-		return []string{at, c.GetNode(), c.GetContainer(), kind, probeResult(c.GetVerdict()), changeReason(c), attemptSummary(c.GetCause())}
+		at, kind := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000"), display.ProbeKind(c.GetKind())
+		verdict := display.ProbeResult(c.GetVerdict())
+		return []string{at, c.GetNode(), c.GetContainer(), kind, verdict, changeReason(c), display.AttemptSummary(c.GetCause())}
 	}))
 }
 
@@ -96,8 +98,9 @@ var attemptHeader = []string{"TIME", "CONTAINER", "KIND", "OUTCOME", "RESULT", "
 // attemptCells returns the table row of an attempt, in the order of attemptHeader.
 func attemptCells(a *musterv1.ProbeAttempt) []string {
 	return []string{
-		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), probeKindName(a.GetKind()), probeOutcome(a.GetOutcome()),
-		probeResult(a.GetResult()), durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), oneLine(a.GetOutput()),
+		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), display.ProbeKind(a.GetKind()),
+		display.ProbeOutcome(a.GetOutcome()), display.ProbeResult(a.GetResult()),
+		durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), display.OneLine(a.GetOutput()),
 	}
 }
 
@@ -106,5 +109,5 @@ func durationCell(d *durationpb.Duration) string {
 	if d == nil {
 		return "-"
 	}
-	return fmt.Sprint(shortDuration(d.AsDuration()))
+	return fmt.Sprint(display.ShortDuration(d.AsDuration()))
 }

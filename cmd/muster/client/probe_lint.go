@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/probelint"
 	"github.com/musterhq/muster/internal/spec"
@@ -128,7 +129,7 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
 			m := probelint.Measured{LimitShare: -1, Output: states[container+"/"+kind.String()].GetLast().GetOutput()}
 			for _, u := range usages {
-				if u.GetContainer() == container && probeKindName(u.GetKind()) == kind.String() && u.LimitShare != nil {
+				if u.GetContainer() == container && display.ProbeKind(u.GetKind()) == kind.String() && u.LimitShare != nil {
 					m.LimitShare = u.GetLimitShare()
 				}
 			}
@@ -169,7 +170,7 @@ func (o *options) warnOfProbes(x *object) {
 				strings.SplitN(x.source, ":document", 2)[0])
 			break
 		}
-		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), oneLine(f.String()))
+		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), display.OneLine(f.String()))
 	}
 }
 

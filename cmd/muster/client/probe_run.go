@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -151,7 +152,7 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 	var wrong []string
 	for i := range fieldErrs {
 		if !fieldErrs[i].Warning {
-			wrong = append(wrong, oneLine(fieldErrs[i].String()))
+			wrong = append(wrong, display.OneLine(fieldErrs[i].String()))
 		}
 	}
 	if len(wrong) > 0 {
@@ -220,7 +221,7 @@ func (o *options) local(t trial, host string) probe.Local {
 type trialJSON struct {
 	Object  string `json:"object"`
 	Handler string `json:"handler"`
-	*attemptJSON
+	*display.AttemptJSON
 }
 
 // trialLines returns a function that prints one probe attempt. If the output is a table, the function also prints the header on
@@ -230,7 +231,7 @@ func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 		enc := json.NewEncoder(o.env.Stdout)
 		enc.SetEscapeHTML(false)
 		return func(t trial, a *spec.Attempt) error {
-			line := attemptValue(wire.ProbeAttemptToProto(spec.ProbeID{Container: t.container.Name, Kind: t.kind}, a))
+			line := display.AttemptValue(wire.ProbeAttemptToProto(spec.ProbeID{Container: t.container.Name, Kind: t.kind}, a))
 			return enc.Encode(trialJSON{t.object, t.probe.HandlerName(), line})
 		}
 	}
@@ -245,7 +246,7 @@ func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	widths := widthsOf(known)
 	lines := [][]string{header}
 	return func(t trial, a *spec.Attempt) error {
-		lines = append(lines, cells(t, a.Outcome.String(), shortDuration(a.Duration).String(), oneLine(a.Output)))
+		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), display.OneLine(a.Output)))
 		_, err := io.WriteString(o.env.Stdout, align(lines, widths))
 		lines = nil
 		return err

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 )
 
 func probeTailCommand(o *options) *cobra.Command {
@@ -58,7 +59,9 @@ var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
 // header on its first call.
 func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) error {
 	if format == "json" {
-		return func(attempts []*musterv1.ProbeAttempt) error { return jsonLines(out, each(attempts, attemptValue)) }
+		return func(attempts []*musterv1.ProbeAttempt) error {
+			return jsonLines(out, each(attempts, display.AttemptValue))
+		}
 	}
 	header := [][]string{attemptHeader}
 	return func(attempts []*musterv1.ProbeAttempt) error {

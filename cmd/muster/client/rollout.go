@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -129,7 +130,8 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 func rolloutStatus(ctx context.Context, o *options, c *client, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
 	printed := ""
-	err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
+	q := query{Request: kind.Request{Namespace: o.namespace, Name: name}}
+	err := follow(ctx, c, deploymentKind, q, func(ch change) (bool, error) {
 		switch ch.what {
 		case api.Deleted:
 			return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
@@ -201,7 +203,7 @@ func rolloutHistory(ctx context.Context, o *options, c *client, name string, num
 	fmt.Fprintf(o.env.Stdout, "deployment/%s\n", name)
 	var rows [][]string
 	for _, r := range all {
-		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(oneLine(r.GetChangeCause()))})
+		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(display.OneLine(r.GetChangeCause()))})
 	}
 	return table(o.env.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
 }

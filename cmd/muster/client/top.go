@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 )
 
 func topCommand(o *options) *cobra.Command {
@@ -260,7 +261,7 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 			attempts = strings.TrimSuffix(fmt.Sprintf("%.1f", p.GetAttemptsPerMinute()), ".0")
 		}
 		if d := p.GetCpuPerAttempt(); d != nil {
-			attempt = shortDuration(d.AsDuration()).String()
+			attempt = display.ShortDuration(d.AsDuration()).String()
 		}
 		if d := p.GetCpuPerMinute(); d != nil {
 			minute = fmt.Sprintf("%.1fms", d.AsDuration().Seconds()*1000)
@@ -271,7 +272,7 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		case p.LimitShare != nil:
 			share = fmt.Sprintf("%.1f%%", p.GetLimitShare()*100)
 		}
-		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(),
+		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), display.ProbeKind(p.GetKind()), p.GetHandler(),
 			attempts, attempt, minute, share)
 		rows = append(rows, row)
 	}
@@ -335,18 +336,18 @@ type containerUsageJSON struct {
 }
 
 type podUsageJSON struct {
-	Pod      podRefJSON `json:"pod"`
-	Node     string     `json:"node"`
-	Time     *string    `json:"time"`
-	WindowMS *float64   `json:"window_ms"`
+	Pod      display.PodRefJSON `json:"pod"`
+	Node     string             `json:"node"`
+	Time     *string            `json:"time"`
+	WindowMS *float64           `json:"window_ms"`
 	usageJSON
 	Containers []containerUsageJSON `json:"containers"`
 }
 
 func podUsageValue(p *musterv1.PodUsage) podUsageJSON {
 	v := podUsageJSON{
-		Pod: podRefValue(p.GetPod()), Node: p.GetNode(),
-		Time: timeText(p.GetTime()), WindowMS: millis(p.GetWindow()), usageJSON: usageValue(p.GetUsage()), Containers: []containerUsageJSON{},
+		Pod: display.PodRefValue(p.GetPod()), Node: p.GetNode(), Time: display.Timestamp(p.GetTime()),
+		WindowMS: display.Millis(p.GetWindow()), usageJSON: usageValue(p.GetUsage()), Containers: []containerUsageJSON{},
 	}
 	for _, c := range p.GetContainers() {
 		v.Containers = append(v.Containers, containerUsageJSON{c.GetName(), usageValue(c.GetUsage())})
@@ -377,7 +378,7 @@ type latenessJSON struct {
 
 func nodeUsageValue(n *musterv1.NodeUsage) nodeUsageJSON {
 	v := nodeUsageJSON{
-		Name: n.GetName(), Time: timeText(n.GetTime()), WindowMS: millis(n.GetWindow()), usageJSON: usageValue(n.GetMachine()),
+		Name: n.GetName(), Time: display.Timestamp(n.GetTime()), WindowMS: display.Millis(n.GetWindow()), usageJSON: usageValue(n.GetMachine()),
 		Pods: n.GetPods(), Agent: usageValue(n.GetAgent()), Supervisors: usageValue(n.GetSupervisors()),
 	}
 	if of := n.GetAllocatable(); of != nil {
@@ -385,20 +386,20 @@ func nodeUsageValue(n *musterv1.NodeUsage) nodeUsageJSON {
 		v.AllocatableCPUCores, v.AllocatableMemoryBytes = &c, &m
 	}
 	if l := n.GetProbes(); l != nil {
-		v.Probes = &latenessJSON{Begun: l.GetBegun(), Late: l.GetLate(), MostMS: millis(l.GetMost()), Overloaded: l.GetOverloaded()}
+		v.Probes = &latenessJSON{Begun: l.GetBegun(), Late: l.GetLate(), MostMS: display.Millis(l.GetMost()), Overloaded: l.GetOverloaded()}
 	}
 	return v
 }
 
 type probeUsageJSON struct {
-	Pod               podRefJSON `json:"pod"`
-	Node              string     `json:"node"`
-	Container         string     `json:"container"`
-	Kind              string     `json:"kind"`
-	Handler           string     `json:"handler"`
-	AttemptsPerMinute *float64   `json:"attempts_per_minute"`
-	CPUPerAttemptUS   *float64   `json:"cpu_per_attempt_us"`
-	CPUPerMinuteMS    *float64   `json:"cpu_per_minute_ms"`
+	Pod               display.PodRefJSON `json:"pod"`
+	Node              string             `json:"node"`
+	Container         string             `json:"container"`
+	Kind              string             `json:"kind"`
+	Handler           string             `json:"handler"`
+	AttemptsPerMinute *float64           `json:"attempts_per_minute"`
+	CPUPerAttemptUS   *float64           `json:"cpu_per_attempt_us"`
+	CPUPerMinuteMS    *float64           `json:"cpu_per_minute_ms"`
 	// LimitCPUCores is nil if the container has no CPU limit.
 	LimitCPUCores *float64 `json:"limit_cpu_cores"`
 	LimitShare    *float64 `json:"limit_share"`
@@ -406,10 +407,11 @@ type probeUsageJSON struct {
 
 func probeUsageValue(p *musterv1.ProbeUsage) probeUsageJSON {
 	v := probeUsageJSON{
-		Pod:  podRefValue(p.GetPod()),
-		Node: p.GetNode(), Container: p.GetContainer(), Kind: probeKindName(p.GetKind()), Handler: p.GetHandler(),
-		AttemptsPerMinute: p.AttemptsPerMinute, CPUPerAttemptUS: micros(p.GetCpuPerAttempt()), CPUPerMinuteMS: millis(p.GetCpuPerMinute()),
-		LimitShare: p.LimitShare,
+		Pod:  display.PodRefValue(p.GetPod()),
+		Node: p.GetNode(), Container: p.GetContainer(), Kind: display.ProbeKind(p.GetKind()), Handler: p.GetHandler(),
+		AttemptsPerMinute: p.AttemptsPerMinute, CPUPerAttemptUS: display.Micros(p.GetCpuPerAttempt()),
+		CPUPerMinuteMS: display.Millis(p.GetCpuPerMinute()),
+		LimitShare:     p.LimitShare,
 	}
 	if l := p.GetLimitMilliCpu(); l > 0 {
 		v.LimitCPUCores = new(float64(l) / 1000)

@@ -156,8 +156,8 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 		return err
 	}
 	for _, obj := range objects {
-		if !obj.kind.supports(kind.Watch) || obj.kind == probeKind {
-			return cli.Usagef("cannot wait for %s", obj.kind.plural)
+		if !obj.kind.supports(kind.Watch) || obj.kind.ReadOnly {
+			return cli.Usagef("cannot wait for %s", obj.kind.Plural())
 		}
 	}
 	if err := o.checkSelection("wait for", objects, all); err != nil {
@@ -228,7 +228,7 @@ func (o *options) waitGroups(
 			}
 		}
 		if obj.name != "" {
-			add(q.namespace, obj.name)
+			add(q.Namespace, obj.name)
 			continue
 		}
 		if w.created {
@@ -247,12 +247,12 @@ func (o *options) waitGroups(
 		}
 	}
 	for _, g := range groups {
-		g.query.selector = "" // keep waiting for an object even if its labels change
+		g.query.LabelSelector = "" // keep waiting for an object even if its labels change
 		if g.any {
-			g.query.selector = o.selector
+			g.query.LabelSelector = o.selector
 		} else if len(g.pending) == 1 {
 			for t := range g.pending {
-				g.query.name = t.name
+				g.query.Name = t.name
 			}
 		}
 	}
@@ -299,7 +299,7 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 		return nil
 	case deleted && !w.created:
 		delete(g.pending, t)
-		g.failed[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.singular, t.name)
+		g.failed[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.Singular(), t.name)
 		out.set(t, "")
 		return nil
 	case deleted:
@@ -338,7 +338,7 @@ func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 
 func (g *waitGroup) done(t objectRef, word string, out *orderedOutput) {
 	delete(g.pending, t)
-	out.set(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
+	out.set(t, fmt.Sprintf("%s/%s %s\n", t.kind.Singular(), t.name, word))
 }
 
 // problems returns an error message for each object that has not met the condition. The messages are sorted.
@@ -347,21 +347,21 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 		lines = append(lines, err.Error())
 	}
 	for t := range g.pending {
-		more := fmt.Sprintf(`see "muster get %s %s -o yaml"`, t.kind.singular, t.name)
+		more := fmt.Sprintf(`see "muster get %s %s -o yaml"`, t.kind.Singular(), t.name)
 		switch {
 		case w.created:
 			more = "create it, or wait longer"
 		case t.kind == podKind || t.kind == nodeKind || t.kind == deploymentKind:
-			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.singular, t.name)
+			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.Singular(), t.name)
 		}
 		if w.once {
-			lines = append(lines, fmt.Sprintf("%s of %s/%s is not met: %s", w.forWhat, t.kind.singular, t.name, more))
+			lines = append(lines, fmt.Sprintf("%s of %s/%s is not met: %s", w.forWhat, t.kind.Singular(), t.name, more))
 		} else {
-			lines = append(lines, fmt.Sprintf("timed out after %v waiting for %s of %s/%s: %s", timeout, w.forWhat, t.kind.singular, t.name, more))
+			lines = append(lines, fmt.Sprintf("timed out after %v waiting for %s of %s/%s: %s", timeout, w.forWhat, t.kind.Singular(), t.name, more))
 		}
 	}
 	if g.any {
-		lines = append(lines, fmt.Sprintf("timed out after %v waiting for one of the %s: create it, or wait longer", timeout, g.kind.plural))
+		lines = append(lines, fmt.Sprintf("timed out after %v waiting for one of the %s: create it, or wait longer", timeout, g.kind.Plural()))
 	}
 	slices.Sort(lines)
 	return lines

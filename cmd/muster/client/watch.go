@@ -12,7 +12,6 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 )
 
@@ -22,20 +21,20 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 		return cli.Usagef("-w watches one type, or one object")
 	}
 	if !k.supports(kind.Watch) {
-		return cli.Usagef("-w: %s cannot be watched; run the command again", k.plural)
+		return cli.Usagef("-w: %s cannot be watched; run the command again", k.Plural())
 	}
 	q, err := o.query(k, g)
 	if err != nil {
 		return err
 	}
-	q.name = objects[0].name
-	if k == eventKind && q.name != "" {
+	q.Name = objects[0].name
+	if k == eventKind && q.Name != "" {
 		return cli.Usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
 	}
 	if g.order != nil {
 		fmt.Fprintln(o.env.Stderr, "--sort-by orders only the initial list, not later changes")
 	}
-	w := &watcher{flags: g, printer: p, known: map[string]bool{}}
+	w := &watcher{flags: g, printer: p, known: map[kind.ID]bool{}}
 	err = follow(ctx, c, k, q, func(ch change) (bool, error) { return false, w.handle(ch) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil // --timeout is the normal end of a watch
@@ -50,7 +49,7 @@ type watcher struct {
 	first   []item
 	synced  bool
 	// known has the IDs of the objects that currently match --field-selector.
-	known map[string]bool
+	known map[kind.ID]bool
 }
 
 func (w *watcher) handle(ch change) error {
@@ -62,7 +61,7 @@ func (w *watcher) handle(ch change) error {
 	if err != nil {
 		return err
 	}
-	id := ch.item.id()
+	id := ch.item.id
 	had := w.known[id]
 	if ch.what == api.Deleted || !ok {
 		delete(w.known, id)
@@ -107,22 +106,10 @@ const reconnectTimeout = time.Minute
 // that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
 // is complete, or later for reconnectTimeout.
 func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q query, handle func(change) (done bool, err error)) error {
-	var req proto.Message = &musterv1.WatchProbesRequest{Filter: probeFilter(q)}
-	if k != probeKind {
-		req = k.declared.RequestMessage(kind.Watch, k.request(q))
-	}
 	synced, lost := false, time.Time{}
-	for e, err := range api.Watch[proto.Message](ctx, conn, req) {
+	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, k.request(q))) {
 		if err != nil {
 			return err
-		}
-		ch := change{what: e.Type}
-		switch object := e.Object.(type) {
-		case *musterv1.ProbeState:
-			ch.item = probeItem(object)
-			ch.item.kind = k
-		case kind.Message:
-			ch.item = k.item(object)
 		}
 		switch e.Type {
 		case api.Disconnected:
@@ -136,7 +123,7 @@ func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q
 			}
 			synced = true
 		}
-		if done, err := handle(ch); done || err != nil {
+		if done, err := handle(change{e.Type, k.item(e.Object)}); done || err != nil {
 			return err
 		}
 	}

@@ -50,7 +50,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
 	if s.GetSince() != nil {
 		when = fmt.Sprintf(" (%s, %s ago)", stepTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
 	}
-	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, oneLine(s.GetSummary()), when)
+	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, display.OneLine(s.GetSummary()), when)
 	if len(s.GetSteps()) > 0 {
 		fmt.Fprintln(out)
 	}
@@ -60,7 +60,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
 		if step.GetTime() != nil {
 			at, ago = stepTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), oneLine(step.GetText()))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), display.OneLine(step.GetText()))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -93,9 +93,9 @@ func diagnosisValue(s *musterv1.PodStory) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(
-			manifest.JSON{"time": timeText(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"),
+			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"),
 				"text": step.GetText()},
-			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": attemptValue(step.GetAttempt())})
+			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": display.AttemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
 			f["terminated"] = terminatedValue(t)
 		}
@@ -105,9 +105,9 @@ func diagnosisValue(s *musterv1.PodStory) any {
 		steps = append(steps, f)
 	}
 	return manifest.JSON{
-		"pod":  podRefValue(s.GetPod()),
+		"pod":  display.PodRefValue(s.GetPod()),
 		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(),
-		"since": timeText(s.GetSince()),
-		"time":  timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
+		"since": display.Timestamp(s.GetSince()),
+		"time":  display.Timestamp(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}
 }
