@@ -18,11 +18,7 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	},
 	toProto:   wire.ConfigMapToProto,
 	fromProto: wire.ConfigMapFromProto,
-	admit: func(m *spec.ConfigMap, _ spec.Options) []spec.FieldError {
-		m.Annotations = withoutUnreadable(m.Annotations)
-		spec.DefaultConfigMap(m)
-		return spec.ValidateConfigMap(m)
-	},
+	admit:     dropUnreadable[*spec.ConfigMap],
 	admitUpdate: func(old, m *spec.ConfigMap) []spec.FieldError {
 		if why := old.Unreadable(); why != "" {
 			return checkOverwrite(why, len(m.Data)+len(m.Binary))
@@ -36,11 +32,12 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	},
 })
 
-// withoutUnreadable returns a copy of annotations without spec.AnnotationUnreadable.
-func withoutUnreadable(annotations map[string]string) map[string]string {
-	annotations = maps.Clone(annotations)
-	delete(annotations, spec.AnnotationUnreadable)
-	return annotations
+// dropUnreadable removes spec.AnnotationUnreadable, which only the coordinator sets. It reports no errors.
+func dropUnreadable[T spec.Object](o T) []spec.FieldError {
+	m := o.ObjectMeta()
+	m.Annotations = maps.Clone(m.Annotations)
+	delete(m.Annotations, spec.AnnotationUnreadable)
+	return nil
 }
 
 // checkOverwrite rejects an empty update of an object whose stored data is unreadable. Such an object looks empty to clients.

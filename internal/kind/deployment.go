@@ -19,9 +19,9 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 	},
 	toProto:   wire.DeploymentToProto,
 	fromProto: wire.DeploymentFromProto,
-	admit: func(d *spec.Deployment, opts spec.Options) []spec.FieldError {
+	admit: func(d *spec.Deployment) []spec.FieldError {
 		d.Status = spec.DeploymentStatus{} // the leader stores the status in a separate record
-		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
+		return nil
 	},
 	admitUpdate: spec.ValidateDeploymentUpdate,
 	columns: []column[*musterv1.Deployment]{

@@ -22,11 +22,7 @@ var PodDisruptionBudget = declare(declaration[*spec.PodDisruptionBudget, *budget
 		return wire.PodDisruptionBudgetToProto(b, nil)
 	},
 	fromProto: wire.PodDisruptionBudgetFromProto,
-	admit: func(b *spec.PodDisruptionBudget, _ spec.Options) []spec.FieldError {
-		spec.DefaultPodDisruptionBudget(b)
-		return spec.ValidatePodDisruptionBudget(b)
-	},
-	encode: encodeBudget,
+	encode:    encodeBudget,
 	columns: []column[*budgetProto]{
 		nameColumn[*budgetProto](),
 		{"MIN AVAILABLE", always, func(b *budgetProto) string { return display.IntOrPercent(b.GetSpec().GetMinAvailable()) }},

@@ -21,7 +21,7 @@ var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 	},
 	toProto:   wire.EndpointsToProto,
 	fromProto: wire.EndpointsFromProto,
-	admit: func(e *spec.Endpoints, _ spec.Options) []spec.FieldError {
+	admit: func(e *spec.Endpoints) []spec.FieldError {
 		e.Namespace = cmp.Or(e.Namespace, "default")
 		errs := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
 			return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)

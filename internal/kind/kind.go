@@ -1,7 +1,7 @@
 // Package kind declares the kinds of objects in the API, such as Pod, ConfigMap and Probe.
 //
 // Each kind has one file with its names, store key prefix, access roles and table columns. The file also names the kind's
-// validation (internal/spec), protobuf conversion (internal/wire) and Kubernetes form (internal/manifest).
+// protobuf conversion (internal/wire) and its Kubernetes form (internal/manifest), which includes the defaults and validation.
 //
 // The store's codec, access control, the API server and the command line all iterate over [All]. A kind that only stores data
 // therefore needs no code outside this directory. docs/extending.md shows how to add a kind.
@@ -47,7 +47,7 @@ type Info struct {
 	Family string
 	// Roles controls who may read, write and delete objects of this kind.
 	Roles Roles
-	// Form decodes and encodes the kind's manifests. It is nil if users can't apply the kind.
+	// Form decodes and encodes the kind's manifests, and has its defaults and validation. It is nil if users can't apply the kind.
 	Form *manifest.Form
 }
 
@@ -117,9 +117,9 @@ type declaration[T spec.Object, M Message] struct {
 	Info
 	toProto     func(T) M
 	fromProto   func(M) (T, error)
-	admit       func(T, spec.Options) []spec.FieldError // nil if users can't write the kind
-	admitUpdate func(old, updated T) []spec.FieldError  // if nil, every change is allowed
-	encode      func(M) (manifest.JSON, error)          // if nil, Info.Form.Encode is used
+	admit       func(T) []spec.FieldError              // optional; runs before Info.Form.Check, but not for manifests
+	admitUpdate func(old, updated T) []spec.FieldError // if nil, every change is allowed
+	encode      func(M) (manifest.JSON, error)         // if nil, Info.Form.Encode is used
 	columns     []column[M]
 }
 
@@ -134,7 +134,15 @@ func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 	}
 	k.ToProto = func(o spec.Object) Message { return d.toProto(o.(T)) }
 	k.FromProto = func(m Message) (spec.Object, error) { return d.fromProto(m.(M)) }
-	k.Admit = func(o spec.Object, opts spec.Options) []spec.FieldError { return d.admit(o.(T), opts) }
+	k.Admit = func(o spec.Object, opts spec.Options) (errs []spec.FieldError) {
+		if d.admit != nil {
+			errs = d.admit(o.(T))
+		}
+		if d.Form != nil {
+			errs = append(errs, d.Form.Check(o, opts)...)
+		}
+		return errs
+	}
 	k.AdmitUpdate = func(old, updated spec.Object) []spec.FieldError {
 		if d.admitUpdate == nil {
 			return nil

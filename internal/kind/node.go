@@ -23,10 +23,8 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	},
 	toProto:   wire.NodeToProto,
 	fromProto: wire.NodeFromProto,
-	admit: func(n *spec.Node, _ spec.Options) []spec.FieldError {
-		return spec.ValidateNode(n)
-	},
-	encode: encodeNode,
+	admit:     spec.ValidateNode,
+	encode:    encodeNode,
 	columns: []column[*musterv1.Node]{
 		nameColumn[*musterv1.Node](),
 		{"STATUS", always, nodeStatus},

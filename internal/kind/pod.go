@@ -16,11 +16,8 @@ var Pod = declare(declaration[*spec.Pod, *musterv1.Pod]{
 		Name: "Pod", PluralName: "Pods", ShortNames: []string{"po"}, Namespaced: true,
 		Family: "pods", Form: manifest.PodForm, Roles: defaultRoles,
 	},
-	toProto:   wire.PodToProto,
-	fromProto: wire.PodFromProto,
-	admit: func(p *spec.Pod, opts spec.Options) []spec.FieldError {
-		return append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...)
-	},
+	toProto:     wire.PodToProto,
+	fromProto:   wire.PodFromProto,
 	admitUpdate: spec.ValidatePodUpdate,
 	encode:      encodePod,
 	columns: []column[*musterv1.Pod]{

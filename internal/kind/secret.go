@@ -21,11 +21,7 @@ var Secret = declare(declaration[*spec.Secret, *musterv1.Secret]{
 	},
 	toProto:   wire.SecretToProto,
 	fromProto: wire.SecretFromProto,
-	admit: func(s *spec.Secret, _ spec.Options) []spec.FieldError {
-		s.Annotations = withoutUnreadable(s.Annotations)
-		spec.DefaultSecret(s)
-		return spec.ValidateSecret(s)
-	},
+	admit:     dropUnreadable[*spec.Secret],
 	admitUpdate: func(old, s *spec.Secret) []spec.FieldError {
 		if old.Unreadable != "" {
 			return checkOverwrite(old.Unreadable, len(s.Data))

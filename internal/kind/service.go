@@ -18,12 +18,8 @@ var Service = declare(declaration[*spec.Service, *musterv1.Service]{
 		Name: "Service", PluralName: "Services", ShortNames: []string{"svc"}, Namespaced: true,
 		Family: "services", Form: manifest.ServiceForm, Roles: defaultRoles,
 	},
-	toProto:   wire.ServiceToProto,
-	fromProto: wire.ServiceFromProto,
-	admit: func(s *spec.Service, _ spec.Options) []spec.FieldError {
-		spec.DefaultService(s)
-		return spec.ValidateService(s)
-	},
+	toProto:     wire.ServiceToProto,
+	fromProto:   wire.ServiceFromProto,
 	admitUpdate: spec.InheritAllocations,
 	columns: []column[*musterv1.Service]{
 		nameColumn[*musterv1.Service](),

@@ -17,12 +17,13 @@ import (
 // Form converts the objects of one kind to and from Kubernetes manifests.
 type Form struct {
 	APIVersion, Kind string
+	// Check applies the kind's defaults to an object, validates it, and returns the errors and warnings.
+	Check func(spec.Object, spec.Options) []spec.FieldError
 
 	schema   reflect.Type      // the Kubernetes type, which defines the known fields
 	fields   func() fieldTable // computed on first use
 	newValue func() spec.Object
 	mapping  func(*Mapper, spec.Object)
-	check    func(spec.Object) []spec.FieldError
 }
 
 // forms has one entry for each supported kind of manifest. It changes only during initialization.
@@ -33,14 +34,14 @@ var forms []*Form
 // The mapping function declares the supported fields. The metadata fields are added automatically. If a manifest sets any other
 // field of K, Decode reports that field as "not built yet".
 //
-// The check function receives a copy of the decoded object. It must apply the defaults and validate the result.
+// The check function becomes Form.Check. Decode calls it with a copy of each object, and the coordinator calls it for each write.
 func Register[K, T any, P interface {
 	*T
 	spec.Object
-}](apiVersion string, mapping func(*Mapper, P), check func(P) []spec.FieldError) *Form {
+}](apiVersion string, mapping func(*Mapper, P), check func(P, spec.Options) []spec.FieldError) *Form {
 	form := &Form{APIVersion: apiVersion, Kind: reflect.TypeFor[K]().Name(), schema: reflect.TypeFor[K]()}
 	form.newValue = func() spec.Object { return P(new(T)) }
-	form.check = func(o spec.Object) []spec.FieldError { return check(o.(P)) }
+	form.Check = func(o spec.Object, opts spec.Options) []spec.FieldError { return check(o.(P), opts) }
 	form.mapping = func(m *Mapper, o spec.Object) {
 		mapMeta(m.Object("metadata"), o.ObjectMeta())
 		mapping(m, o.(P))
@@ -68,9 +69,9 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 		return
 	}
 	d.reportUnsupported(typed, f.fields())
-	d.addValidationErrors(f.check(f.read(fields, &pass{decoder: d, validating: true})))
+	d.addValidationErrors(f.Check(f.read(fields, &pass{decoder: d, validating: true}), AnyHost))
 	if !d.object.Failed() {
-		// Decode the object again to get it without defaults. f.check has added defaults to the copy above.
+		// Decode the object again to get it without defaults. f.Check has added defaults to the copy above.
 		d.object.Value = f.read(fields, &pass{decoder: discardErrors()})
 	}
 }
@@ -103,11 +104,11 @@ func supportedKinds() string {
 
 // Each Form converts one type of internal/spec to and from a manifest.
 var (
-	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod) []spec.FieldError {
-		return append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)
+	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...)
 	})
-	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment) []spec.FieldError {
-		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, anyHost)...)
+	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
 	})
 	ServiceForm   = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))
 	ConfigMapForm = Register[corev1.ConfigMap]("v1", mapConfigMap, withDefaults(spec.DefaultConfigMap, spec.ValidateConfigMap))
@@ -115,11 +116,11 @@ var (
 	BudgetForm    = Register[policyv1.PodDisruptionBudget]("policy/v1", mapBudget,
 		withDefaults(spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget))
 	//nolint:staticcheck // deprecated, but manifests use it
-	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints) []spec.FieldError { return nil })
+	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []spec.FieldError { return nil })
 )
 
-func withDefaults[T any](setDefaults func(T), validate func(T) []spec.FieldError) func(T) []spec.FieldError {
-	return func(object T) []spec.FieldError {
+func withDefaults[T any](setDefaults func(T), validate func(T) []spec.FieldError) func(T, spec.Options) []spec.FieldError {
+	return func(object T, _ spec.Options) []spec.FieldError {
 		setDefaults(object)
 		return validate(object)
 	}

@@ -267,9 +267,9 @@ func (d *decoder) identify(fields map[string]any) bool {
 	return ok
 }
 
-// anyHost lets probes with any target address pass validation. The coordinator checks the addresses later, because only the
+// AnyHost lets probes with any target address pass validation. The coordinator checks the addresses later, because only the
 // coordinator knows the value of --allow-probe-host.
-var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
+var AnyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
 // decode converts one object, given both as JSON text and as parsed fields.
 func (d *decoder) decode(j []byte, fields map[string]any) {

@@ -16,7 +16,6 @@ import (
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -121,44 +120,25 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	return nil
 }
 
-// anyHost contains validation options that allow any host in a probe. Hosts are normally restricted to protect agents. That is
-// not needed here, because these probes run on the user's machine.
-var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
-
 // podWithDefaults returns the object as a pod, after applying defaults and validating it. For a Deployment, the pod is built from
 // the template. For other kinds, it returns an empty pod.
 func (x object) podWithDefaults() (*spec.Pod, error) {
-	var pod *spec.Pod
-	var fieldErrs []spec.FieldError
-	switch value := x.value.(type) {
-	case *musterv1.Pod:
-		p, err := wire.PodFromProto(value)
-		if err != nil {
-			return nil, err
-		}
-		fieldErrs = append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)
-		pod = p
-	case *musterv1.Deployment:
-		d, err := wire.DeploymentFromProto(value)
-		if err != nil {
-			return nil, err
-		}
-		fieldErrs = append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, anyHost)...)
-		t := &d.Spec.Template
-		pod = &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Name: d.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}
-	default:
+	if x.kind != podKind && x.kind != deploymentKind {
 		return &spec.Pod{}, nil
 	}
-	var wrong []string
-	for i := range fieldErrs {
-		if !fieldErrs[i].Warning {
-			wrong = append(wrong, display.OneLine(fieldErrs[i].String()))
-		}
+	value, err := x.kind.FromProto(x.value)
+	if err != nil {
+		return nil, err
 	}
-	if len(wrong) > 0 {
-		return nil, errors.New(strings.Join(wrong, "\n"))
+	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
+	if _, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost)); len(wrong) > 0 {
+		return nil, errors.New(strings.Join(each(wrong, func(f spec.FieldError) string { return display.OneLine(f.String()) }), "\n"))
 	}
-	return pod, nil
+	if d, ok := value.(*spec.Deployment); ok {
+		t := &d.Spec.Template
+		return &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Name: d.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}, nil
+	}
+	return value.(*spec.Pod), nil
 }
 
 // runTrials runs each probe once, in sequence, and prints the results.
