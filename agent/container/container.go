@@ -32,6 +32,15 @@ var (
 	ErrUnsupported = errors.New("not supported by this runtime")
 )
 
+// Error adds a cause to one of the errors above.
+type Error struct {
+	Err   error
+	Cause string
+}
+
+func (e *Error) Error() string { return e.Err.Error() + ": " + e.Cause }
+func (e *Error) Unwrap() error { return e.Err }
+
 // Runtime runs pods. All methods are safe for concurrent use and honor their context. Pods keep running after the Runtime is closed.
 type Runtime interface {
 	// Info returns the runtime's capabilities on this machine.

@@ -103,15 +103,22 @@ func (c *Client) ensure(ctx context.Context) error {
 }
 
 // refusedError is an error response from the guard, as opposed to a connection failure.
-type refusedError struct{ text string }
+type refusedError struct {
+	text  string
+	errno syscall.Errno
+}
 
 func (e *refusedError) Error() string { return e.text }
+func (e *refusedError) Unwrap() error { return e.errno }
 
-// Is reports whether target is a syscall.Errno whose message appears in e. It compares text because the guard is another process
-// and sends its errors as text.
-func (e *refusedError) Is(target error) bool {
-	errno, ok := target.(syscall.Errno)
-	return ok && strings.Contains(e.text, errno.Error())
+// decodeError is the inverse of encodeError.
+func decodeError(reply string) error {
+	number, text, _ := strings.Cut(reply, " ")
+	errno, err := strconv.Atoi(number)
+	if err != nil {
+		return &refusedError{text: reply}
+	}
+	return &refusedError{text, syscall.Errno(errno)}
 }
 
 // connect registers this agent with the guard and keeps that connection open. It also maps the shared memory with the lease deadlines.
@@ -180,7 +187,7 @@ func request(ctx context.Context, conn net.Conn, line string) (string, error) {
 		return "", err
 	}
 	if text, ok := strings.CutPrefix(reply, "error "); ok {
-		return "", &refusedError{text}
+		return "", decodeError(text)
 	}
 	rest, ok := strings.CutPrefix(reply, "ok")
 	if !ok {
@@ -223,12 +230,10 @@ func (c *Client) launch(ctx context.Context) error {
 		return err
 	case string(reply) == "ok":
 		return nil
-	case string(reply) == errBusy.Error():
-		return errBusy
 	case len(reply) == 0:
 		return errors.New("guard exited during startup")
 	}
-	return &refusedError{string(reply)}
+	return decodeError(string(reply))
 }
 
 // Info describes the current guard.

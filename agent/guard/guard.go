@@ -99,14 +99,14 @@ func Main(args []string) int {
 	if len(args) == 3 {
 		d, err := time.ParseDuration(args[2])
 		if err != nil {
-			ready.WriteString(err.Error())
+			ready.WriteString(encodeError(err))
 			return 2
 		}
 		s.linger = d
 	}
 	l, err := s.start(args[1])
 	if err != nil {
-		ready.WriteString(err.Error())
+		ready.WriteString(encodeError(err))
 		return 1
 	}
 	ready.WriteString("ok")
@@ -115,7 +115,14 @@ func Main(args []string) int {
 	return s.watch(stop)
 }
 
-var errBusy = errors.New("busy")
+// errBusy means that another guard has locked the data directory.
+const errBusy = unix.EALREADY
+
+// encodeError returns "ERRNO TEXT", which decodeError reads. ERRNO is 0 if no system call caused the error.
+func encodeError(err error) string {
+	errno, _ := errors.AsType[unix.Errno](err)
+	return strconv.Itoa(int(errno)) + " " + err.Error()
+}
 
 func (s *server) start(listen string) (*net.UnixListener, error) {
 	unix.Umask(0o077)
@@ -374,7 +381,7 @@ func (s *server) readStatus() string {
 //	agent PID START LOOPBACK LISTEN  register the agent; LOOPBACK is 1 if its pods need loopback addresses
 //	ping                             check that the guard responds
 //
-// The response is one line, either "ok ..." or "error TEXT".
+// The response is one line, either "ok ..." or "error ERRNO TEXT".
 func (s *server) serve(l *net.UnixListener) {
 	clients := make(chan struct{}, maxClients)
 	for {
@@ -402,7 +409,7 @@ func (s *server) request(c *net.UnixConn) bool {
 		return false
 	}
 	f := strings.Fields(line)
-	reply, fd := "error unknown request", -1
+	reply, fd := "error 0 unknown request", -1
 	switch {
 	case len(f) == 1 && f[0] == "ping":
 		reply = "ok"
@@ -410,7 +417,7 @@ func (s *server) request(c *net.UnixConn) bool {
 		reply, fd = "ok", s.page
 	case len(f) == 5 && f[0] == "agent":
 		if reply, err = s.register(f[1], f[2], f[3] == "1", f[4]); err != nil {
-			reply = "error " + err.Error()
+			reply = "error " + encodeError(err)
 		}
 	}
 	var rights []byte

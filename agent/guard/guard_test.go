@@ -221,10 +221,10 @@ func TestSocketRejectsMalformedRequests(t *testing.T) {
 	dir := t.TempDir()
 	ensure(t, dir)
 	for _, tc := range []struct{ line, want string }{
-		{"what", "error unknown request\n"},
-		{"agent x 1 0 127.0.0.1:0", "error pid: want a number\n"},
-		{"agent 1 x 0 127.0.0.1:0", "error start: want a number\n"},
-		{"agent " + strconv.Itoa(os.Getpid()) + " 1 0 127.0.0.1:0", "error no such agent\n"},
+		{"what", "error 0 unknown request\n"},
+		{"agent x 1 0 127.0.0.1:0", "error 0 pid: want a number\n"},
+		{"agent 1 x 0 127.0.0.1:0", "error 0 start: want a number\n"},
+		{"agent " + strconv.Itoa(os.Getpid()) + " 1 0 127.0.0.1:0", "error 0 no such agent\n"},
 		{strings.Repeat("x", 2000), ""},
 		{"ping", "ok\n"},
 	} {

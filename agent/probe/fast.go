@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -415,7 +414,7 @@ func (h *head) evaluate(read []byte, full bool) (stage, Result) {
 	case h.status >= 200 && h.status < 300:
 		return finished, Result{Outcome: spec.OutcomeSuccess, Output: string(read[h.size : h.size+want]), CPU: -1}
 	}
-	return finished, failed("HTTP probe failed with statuscode: " + strconv.Itoa(h.status))
+	return finished, failed(spec.HTTPFailureOutput(h.status))
 }
 
 // expire fails an attempt that has timed out or was canceled.

@@ -61,8 +61,8 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	switch {
 	case err != nil:
 		res.Failure, res.Text = classifyFailure(err), err.Error()
-		if _, cause, ok := strings.Cut(res.Text, container.ErrCannotStart.Error()+": "); ok && res.Failure == pod.CannotStart {
-			res.Text = cause // drop the error's prefix, which repeats what the container's status already says
+		if e, ok := errors.AsType[*container.Error](err); ok && res.Failure == pod.CannotStart {
+			res.Text = e.Cause // drop the error's prefix, which repeats what the container's status already says
 		}
 		pe.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {

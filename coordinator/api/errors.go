@@ -155,7 +155,7 @@ func Status(err error) *status.Status {
 		request := &errdetails.BadRequest{}
 		for _, f := range bad.Fields {
 			request.FieldViolations = append(request.FieldViolations, &errdetails.BadRequest_FieldViolation{
-				Field: f.Path, Description: f.Detail(), Reason: string(f.Kind),
+				Field: f.Path, Description: f.Detail(), Reason: f.Reason(),
 			})
 		}
 		return statusWithDetails(codes.InvalidArgument, bad.Error(), reason.Invalid, request)

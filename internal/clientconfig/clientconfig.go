@@ -184,18 +184,20 @@ func (c *Context) TLS() (*tls.Config, error) {
 const window = 4 << 20
 
 // Dial returns a connection to c.Server. The connection is established by the first RPC, and accepts messages of up to 64 MiB.
-// RPCs fail if the server is silent for 25 s. The caller must close the connection.
+// RPCs fail if the server is silent for 25 s. If a certificate is rejected, their errors match ErrCertificate. The caller must
+// close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conf, err := c.TLS()
 	if err != nil {
 		return nil, err
 	}
-	return grpc.NewClient("passthrough:///"+c.Server, append([]grpc.DialOption{
-		grpc.WithTransportCredentials(credentials.NewTLS(conf)),
+	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf)}
+	return grpc.NewClient("passthrough:///"+c.Server, slices.Concat([]grpc.DialOption{
+		grpc.WithTransportCredentials(creds),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
 		// With the default window of 64 KiB, the round-trip time would limit the throughput of large watches.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		// Without keepalives, a watch would never notice that the server or the network is down.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
-	}, opts...)...)
+	}, opts, creds.interceptors())...)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -38,25 +39,27 @@ func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	return w.lines <= maxLines, suppressed
 }
 
+// routine lists parts of the errors and warnings that memberlist repeats while a member is down or returns. They are logged at
+// debug level, because the member's new state is reported separately.
+var routine = []string{
+	"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address", "Refuting", "Got ping for unexpected node",
+}
+
+// levelOf returns the level for a line of memberlist's log. It reads the text, because memberlist logs nothing else.
+func levelOf(line string) slog.Level {
+	switch {
+	case slices.ContainsFunc(routine, func(part string) bool { return strings.Contains(line, part) }):
+	case strings.HasPrefix(line, "[ERR]"):
+		return slog.LevelWarn
+	case strings.HasPrefix(line, "[WARN]"):
+		return slog.LevelInfo
+	}
+	return slog.LevelDebug
+}
+
 func (w *logWriter) Write(line []byte) (int, error) {
 	text := string(bytes.TrimSpace(line))
-	level := slog.LevelDebug
-	switch {
-	case strings.HasPrefix(text, "[ERR]"):
-		level = slog.LevelWarn
-		// While a member is down, memberlist repeats these errors on every ping. Log them at debug level, because the member's
-		// new state is reported separately.
-		for _, chatter := range []string{"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address"} {
-			if strings.Contains(text, chatter) {
-				level = slog.LevelDebug
-			}
-		}
-	case strings.HasPrefix(text, "[WARN]"):
-		level = slog.LevelInfo
-		if strings.Contains(text, "Refuting") || strings.Contains(text, "Got ping for unexpected node") {
-			level = slog.LevelDebug
-		}
-	}
+	level := levelOf(text)
 	if _, rest, ok := strings.Cut(text, "] "); ok && strings.HasPrefix(text, "[") {
 		text = rest
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
+	"os/exec"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -27,4 +28,18 @@ func TestLogIsRateLimited(t *testing.T) {
 			t.Errorf("the next minute begins with %q, want how many were left out", out.String())
 		}
 	})
+}
+
+// levelOf depends on the texts of memberlist. This test fails if an upgrade changes one of them.
+func TestMemberlistStillLogsTheKnownTexts(t *testing.T) {
+	dir, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "github.com/hashicorp/memberlist").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range append([]string{`"[ERR] `, `"[WARN] `}, routine...) {
+		grep := exec.CommandContext(t.Context(), "grep", "-rqF", "--include=*.go", "--exclude=*_test.go", text, strings.TrimSpace(string(dir)))
+		if err := grep.Run(); err != nil {
+			t.Errorf("%q is not in the library's source: %v", text, err)
+		}
+	}
 }

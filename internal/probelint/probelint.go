@@ -234,7 +234,7 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 	if !ok {
 		return
 	}
-	if kind == spec.Liveness && (strings.HasSuffix(m.Output, "statuscode: 401") || strings.HasSuffix(m.Output, "statuscode: 403")) {
+	if kind == spec.Liveness && (m.Output == spec.HTTPFailureOutput(401) || m.Output == spec.HTTPFailureOutput(403)) {
 		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+
 			", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}

@@ -169,17 +169,18 @@ func ValidateConfigMapUpdate(old, m *ConfigMap) []FieldError {
 func ValidateSecretUpdate(old, s *Secret) []FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
-		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable" + ReplaceHint})
+		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable", Immutable: true})
 	}
 	return found
 }
 
 func immutable(was, is, same bool) (found []FieldError) {
+	const why = "field is immutable when `immutable` is set"
 	if was && !is {
-		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: "field is immutable when `immutable` is set" + ReplaceHint})
+		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: why, Immutable: true})
 	}
 	if was && !same {
-		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: "field is immutable when `immutable` is set" + ReplaceHint})
+		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: why, Immutable: true})
 	}
 	return found
 }

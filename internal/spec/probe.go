@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"strconv"
 	"strings"
 	"time"
 )
@@ -296,4 +297,10 @@ func (a *Attempt) AsCause() *Attempt {
 	cause := *a
 	cause.Instance, cause.Output = "", strings.Clone(strings.ToValidUTF8(a.Output[:min(len(a.Output), MaxCauseOutput)], ""))
 	return &cause
+}
+
+// HTTPFailureOutput returns the output of an httpGet attempt that failed with the given HTTP status. The text is the kubelet's.
+// An attempt has no field for the status, so a reader finds it by comparing the output with this function's result.
+func HTTPFailureOutput(status int) string {
+	return "HTTP probe failed with statuscode: " + strconv.Itoa(status)
 }

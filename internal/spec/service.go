@@ -242,8 +242,7 @@ func InheritAllocations(old, s *Service) []FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
 		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
-			const why = "field is immutable" + ReplaceHint
-			return []FieldError{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: why}}
+			return []FieldError{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true}}
 		}
 	}
 	for _, was := range old.Spec.Ports {

@@ -8,10 +8,6 @@ import (
 	"strings"
 )
 
-// ReplaceHint is the suffix of every error message about an immutable field. "muster apply --replace" uses this suffix to
-// recognize such errors, so the text must stay the same across versions.
-const ReplaceHint = "; delete it first, or apply with --replace"
-
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
 const maxUpdateErrors = 10
 
@@ -22,10 +18,7 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	d.compare("spec", reflect.ValueOf(old.Spec), reflect.ValueOf(pod.Spec))
 	var errs []FieldError
 	for _, path := range d.paths {
-		errs = append(errs, FieldError{
-			Path: path, Kind: Forbidden,
-			Message: "a pod's spec cannot change while it exists" + ReplaceHint,
-		})
+		errs = append(errs, FieldError{Path: path, Kind: Forbidden, Message: "a pod's spec cannot change while it exists", Immutable: true})
 	}
 	return errs
 }

@@ -35,6 +35,19 @@ type FieldError struct {
 	Value   any
 	Message string
 	Warning bool
+	// Immutable means that an update changes a field that can't change. A new object could have the value.
+	Immutable bool
+}
+
+// ReasonImmutable is the reason of an error about an immutable field.
+const ReasonImmutable = "Immutable"
+
+// Reason returns the machine-readable cause of the error, as the API reports it: ReasonImmutable, or else the error's kind.
+func (f *FieldError) Reason() string {
+	if f.Immutable {
+		return ReasonImmutable
+	}
+	return string(f.Kind)
 }
 
 // Detail formats the error without its path.
@@ -56,6 +69,9 @@ func (f *FieldError) Detail() string {
 	}
 	if f.Message != "" {
 		words += ": " + f.Message
+	}
+	if f.Immutable {
+		words += "; delete it first, or apply with --replace"
 	}
 	return words
 }
@@ -224,7 +240,7 @@ func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
 		return TemplateHash(&PodTemplate{Labels: s.Labels, Annotations: map[string]string{"expressions": fmt.Sprint(s.Expressions)}})
 	}
 	if hash(old.Spec.Selector) != hash(d.Spec.Selector) {
-		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable" + ReplaceHint}}
+		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable", Immutable: true}}
 	}
 	return nil
 }

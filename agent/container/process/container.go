@@ -176,7 +176,7 @@ func (p *pod) translate(err error) error {
 	if sentinel == nil {
 		return e
 	}
-	return fmt.Errorf("%w: %s", sentinel, e.Text)
+	return &container.Error{Err: sentinel, Cause: e.Text}
 }
 
 // StopContainer implements container.Runtime.

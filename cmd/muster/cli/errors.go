@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -98,12 +97,6 @@ var hints = map[string]string{
 	"TOO_LARGE":            "make the object smaller",
 }
 
-// aboutCertificate reports whether a connection failed because of either side's certificate. gRPC passes on the cause only as text.
-func aboutCertificate(msg string) bool {
-	return strings.Contains(msg, "certificate") || strings.Contains(msg, identity.ErrWrongCA.Error()) ||
-		strings.Contains(msg, identity.ErrNoIdentity.Error())
-}
-
 // fieldErrors returns the field violations of a rejected request, one line each.
 func fieldErrors(err error) []string {
 	s, ok := status.FromError(err)
@@ -153,7 +146,7 @@ func Explain(err error) string {
 	}
 	switch s.Code() {
 	case codes.Unavailable:
-		if aboutCertificate(s.Message()) {
+		if errors.Is(err, clientconfig.ErrCertificate) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}
@@ -173,7 +166,8 @@ func Explain(err error) string {
 	return msg
 }
 
-// transportCause extracts the root cause, such as "connection refused", from a gRPC connection error.
+// transportCause extracts the root cause, such as "connection refused", from a gRPC connection error. gRPC passes on
+// the cause only as text. The result is for display only.
 func transportCause(msg string) string {
 	parts := strings.Split(strings.Trim(msg, `"`), ": ")
 	return strings.Trim(parts[len(parts)-1], `"`)

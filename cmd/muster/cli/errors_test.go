@@ -1,28 +1,24 @@
 package cli
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/clientconfig"
 )
 
 func TestOnlyARefusedHandshakeBlamesTheCertificates(t *testing.T) {
-	for cause, want := range map[string]string{
-		"remote error: tls: bad certificate": "does not accept this context's certificates",
-		identity.ErrWrongCA.Error():          "does not accept this context's certificates",
-		identity.ErrNoIdentity.Error():       "does not accept this context's certificates",
-		"read: connection reset by peer":     "cannot reach the coordinator",
-		"EOF":                                "cannot reach the coordinator",
-		"tls: first record does not look like a TLS handshake": "cannot reach the coordinator",
-		"context deadline exceeded":                            "cannot reach the coordinator",
+	unavailable := status.Error(codes.Unavailable, "connection error: dial certificate.example.com: no such host")
+	for err, want := range map[error]string{
+		unavailable: "cannot reach the coordinator",
+		errors.Join(unavailable, clientconfig.ErrCertificate): "does not accept this context's certificates",
 	} {
-		err := status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: `+cause+`"`)
 		if got := Explain(err); !strings.Contains(got, want) {
-			t.Errorf("%s: got %q, want %q", cause, got, want)
+			t.Errorf("%v: got %q, want %q", err, got, want)
 		}
 	}
 }

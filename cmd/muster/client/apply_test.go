@@ -53,11 +53,9 @@ func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 	violation := func(field, description, why string) *errdetails.BadRequest_FieldViolation {
 		return &errdetails.BadRequest_FieldViolation{Field: field, Description: description, Reason: why}
 	}
-	// This is a copy of spec.ReplaceHint. Do not change it: clients look for this text in errors from coordinators of any version.
-	const hint = "; delete it first, or apply with --replace"
-	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
-	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists"+hint, "Forbidden")
-	selector := violation("spec.selector", "Invalid value: field is immutable"+hint, "Invalid")
+	image := violation("spec.containers[0].image", "Forbidden: a pod's spec cannot change while it exists", "Immutable")
+	all := violation("spec", "Forbidden: a pod's spec cannot change while it exists", "Immutable")
+	selector := violation("spec.selector", "Invalid value: field is immutable", "Immutable")
 	host := violation("spec.containers[0].livenessProbe.httpGet.host", `Forbidden: "immutable.example.com" is not allowed`, "Forbidden")
 	for _, c := range []struct {
 		found []*errdetails.BadRequest_FieldViolation

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"strings"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -25,7 +24,7 @@ func isImmutableError(err error) bool {
 		if bad, ok := d.(*errdetails.BadRequest); ok {
 			for _, v := range bad.GetFieldViolations() {
 				found = true
-				if !strings.HasSuffix(v.GetDescription(), spec.ReplaceHint) {
+				if v.GetReason() != spec.ReasonImmutable {
 					return false
 				}
 			}

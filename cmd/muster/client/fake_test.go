@@ -453,7 +453,7 @@ func (s podServer) UpdatePod(_ context.Context, r *musterv1.UpdatePodRequest) (*
 		}
 		var changes []*errdetails.BadRequest_FieldViolation
 		for _, f := range spec.ValidatePodUpdate(was, pod) {
-			changes = append(changes, &errdetails.BadRequest_FieldViolation{Field: f.Path, Description: f.Detail(), Reason: string(f.Kind)})
+			changes = append(changes, &errdetails.BadRequest_FieldViolation{Field: f.Path, Description: f.Detail(), Reason: f.Reason()})
 		}
 		return nil, withReason(codes.InvalidArgument, "invalid", "INVALID", changes...)
 	}

@@ -1,19 +1,18 @@
 package client
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"strings"
 
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/cli-runtime/pkg/printers"
 	kjson "sigs.k8s.io/json"
 )
 
 // jsonPath is a template in kubectl's syntax, such as {.items[*].metadata.name}.
 type jsonPath struct {
-	printer *printers.JSONPathPrinter
+	printer  *printers.JSONPathPrinter
+	template string
 }
 
 // parseJSONPath parses a template. A template without braces is a single path, whose leading dot is optional.
@@ -32,20 +31,19 @@ func parseJSONPath(template string) (*jsonPath, error) {
 		return nil, fmt.Errorf("jsonpath %s: %w", template, err)
 	}
 	p.AllowMissingKeys(true)
-	return &jsonPath{p}, nil
+	return &jsonPath{p, template}, nil
 }
 
 // Print applies the template to a JSON object. If asJSON is set, it prints the results as JSON lists.
 func (p *jsonPath) Print(w io.Writer, text []byte, asJSON bool) error {
-	var object unstructured.Unstructured
-	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &object.Object); err != nil {
+	var object map[string]any
+	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &object); err != nil {
 		return err
 	}
 	p.printer.EnableJSONOutput(asJSON)
-	if err := p.printer.PrintObj(&object, w); err != nil {
-		// Cut off the end of the error message. It is a dump of the object, which may be a Secret.
-		message, _, _ := strings.Cut(err.Error(), ". Printing more information")
-		return errors.New(message)
+	// Do not use PrintObj. Its errors contain a dump of the object, which may be a Secret.
+	if err := p.printer.Execute(w, object); err != nil {
+		return fmt.Errorf("error executing jsonpath %q: Error executing template: %w", p.template, err)
 	}
 	return nil
 }

@@ -52,3 +52,14 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		}
 	}
 }
+
+func TestJSONPathErrorOmitsTheObject(t *testing.T) {
+	p, err := parseJSONPath("{.a[1]}")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = `error executing jsonpath "{.a[1]}": Error executing template: array index out of bounds: index 1, length 1`
+	if err := p.Print(new(strings.Builder), []byte(`{"a": ["secret"]}`), false); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}

@@ -214,6 +214,11 @@ var noise = []string{
 	"failed to publish local member", // repeated hundreds of times while the WAL is replayed
 }
 
+// isNoise reports whether a message of etcd's log is in noise. It reads the text, because the entries have no codes.
+func isNoise(message string) bool {
+	return slices.ContainsFunc(noise, func(n string) bool { return strings.Contains(message, n) })
+}
+
 func (z zapToSlog) Enabled(l zapcore.Level) bool { return l >= z.min }
 
 func (z zapToSlog) With(fields []zapcore.Field) zapcore.Core {
@@ -232,7 +237,7 @@ func (z zapToSlog) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	if e.Level <= zapcore.WarnLevel && z.stopping.Load() {
 		return nil
 	}
-	if slices.ContainsFunc(noise, func(n string) bool { return strings.Contains(e.Message, n) }) {
+	if isNoise(e.Message) {
 		return nil
 	}
 	level := slog.LevelWarn

@@ -1,0 +1,76 @@
+package clientconfig
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/identity"
+)
+
+// ErrCertificate means that the server is unavailable, and that one side rejected the other's certificate in the latest handshake.
+var ErrCertificate = errors.New("certificate rejected")
+
+// observedTLS records the outcome of each handshake, because gRPC passes on the cause of a failed connection only as text.
+type observedTLS struct {
+	credentials.TransportCredentials
+	rejected atomic.Bool
+}
+
+func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := o.TransportCredentials.ClientHandshake(ctx, authority, raw)
+	if err != nil {
+		o.rejected.Store(errors.Is(err, identity.ErrWrongCA) || errors.Is(err, identity.ErrNoIdentity) || errors.Is(err, identity.ErrClock))
+		return nil, nil, err
+	}
+	return &observedConn{conn, &o.rejected}, info, nil
+}
+
+// observedConn records the outcome of its first Read. In TLS 1.3, the client completes the handshake before the server has checked
+// the client's certificate. A rejection therefore arrives later, as an alert.
+type observedConn struct {
+	net.Conn
+	rejected *atomic.Bool // nil after the first Read
+}
+
+func (c *observedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.rejected != nil {
+		op, ok := errors.AsType[*net.OpError](err)
+		c.rejected.Store(ok && op.Op == "remote error") // crypto/tls marks an alert this way, and does not export its type
+		c.rejected = nil
+	}
+	return n, err
+}
+
+// interceptors add ErrCertificate to the errors of calls. They must be the innermost interceptors.
+func (o *observedTLS) interceptors() []grpc.DialOption {
+	unary := func(ctx context.Context, name string, in, out any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		return o.annotate(next(ctx, name, in, out, cc, opts...))
+	}
+	stream := func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, name string, next grpc.Streamer,
+		opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := next(ctx, d, cc, name, opts...)
+		return s, o.annotate(err)
+	}
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)}
+}
+
+func (o *observedTLS) annotate(err error) error {
+	if o.rejected.Load() && status.Code(err) == codes.Unavailable {
+		return certificateError{err}
+	}
+	return err
+}
+
+// certificateError is a gRPC error that also matches ErrCertificate.
+type certificateError struct{ error }
+
+func (e certificateError) GRPCStatus() *status.Status { return status.Convert(e.error) }
+func (e certificateError) Unwrap() []error            { return []error{e.error, ErrCertificate} }
