@@ -17,17 +17,14 @@ import (
 const maxCommand = 4096
 
 // ExecPod runs a command in a container and relays its input and output.
-func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) error {
+func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) (err error) {
 	start, err := execStart(stream)
 	if err != nil {
 		return err
 	}
-	err = s.exec(stream, start)
-	trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_ExecPod_FullMethodName, start, err)
-	return err
-}
-
-func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *musterv1.ExecStart) error {
+	defer func() {
+		trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_ExecPod_FullMethodName, start, err)
+	}()
 	p, err := s.reachablePod(start.GetNamespace(), start.GetName())
 	if err != nil {
 		return err

@@ -18,17 +18,14 @@ import (
 const connectTimeout = 15 * time.Second
 
 // PortForwardPod relays one TCP connection between the client and a port of a pod.
-func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodServer) error {
+func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodServer) (err error) {
 	start, err := forwardStart(stream)
 	if err != nil {
 		return err
 	}
-	err = s.forward(stream, start)
-	trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_PortForwardPod_FullMethodName, start, err)
-	return err
-}
-
-func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, start *musterv1.PortForwardStart) error {
+	defer func() {
+		trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_PortForwardPod_FullMethodName, start, err)
+	}()
 	p, err := s.reachablePod(start.GetNamespace(), start.GetName())
 	if err != nil {
 		return err

@@ -102,18 +102,7 @@ func (c *Config) Save(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".client-") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) // has no effect after the rename
-	if _, err = f.Write(b); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return os.Rename(f.Name(), path)
+	return identity.WriteKeyFile(path, b)
 }
 
 // Names lists the contexts in the order of the file.

@@ -78,12 +78,18 @@ func (c *Credentials) Save(path string) error {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
+	return WriteKeyFile(path, slices.Concat(key, cert, ca))
+}
+
+// WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600. Unlike package atomicfile, it
+// allows concurrent writers and builds on every operating system, which the Go client needs.
+func WriteKeyFile(path string, data []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(path), ".credentials-") // mode 0600
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name()) // has no effect after the rename
-	if _, err = f.Write(slices.Concat(key, cert, ca)); err == nil {
+	if _, err = f.Write(data); err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
