@@ -175,7 +175,7 @@ func (a *Agent) findAddress(ctx context.Context) error {
 
 // startGuard checks the data directory and connects to the node's guard, starting one if necessary.
 func (a *Agent) startGuard(ctx context.Context) (err error) {
-	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.log)
+	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.nodeEvent, a.log)
 	a.guard, err = guard.Ensure(ctx, guard.Config{
 		DataDir: a.dir.Path(), Argv: a.supervisorArgv, Listen: a.cfg.GuardListen, Loopback: a.address.IP().IsLoopback(),
 	})

@@ -27,6 +27,7 @@ const (
 type diskCheck struct {
 	dir       string
 	log       *slog.Logger
+	event     func(warning bool, reason, message string)
 	requested chan struct{} // triggers an early check
 	changed   chan struct{} // notified when the result of Problem changes
 
@@ -34,8 +35,8 @@ type diskCheck struct {
 	problem string
 }
 
-func newDiskCheck(dir string, changed chan struct{}, log *slog.Logger) *diskCheck {
-	r := &diskCheck{dir: dir, log: log, requested: make(chan struct{}, 1), changed: changed}
+func newDiskCheck(dir string, changed chan struct{}, event func(warning bool, reason, message string), log *slog.Logger) *diskCheck {
+	r := &diskCheck{dir: dir, log: log, event: event, requested: make(chan struct{}, 1), changed: changed}
 	r.check()
 	return r
 }
@@ -85,8 +86,10 @@ func (r *diskCheck) check() {
 	r.mu.Unlock()
 	if why != "" {
 		r.log.Error("no pod can start on this node", "reason", why, "path", r.dir, "err", err)
+		r.event(true, "NodeHasDiskPressure", "The node can't start pods, and running pods may lose writes and log lines: "+why)
 	} else {
 		r.log.Info("pods can start on this node again")
+		r.event(false, "NodeHasNoDiskPressure", "The node can start pods again")
 	}
 	wake.Notify(r.changed)
 }

@@ -51,7 +51,7 @@ func TestDiskProblemsHaveFixedMessages(t *testing.T) {
 
 func TestDiskCheckDetectsMissingDirectoryAndRecovery(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	r := newDiskCheck(dir, make(chan struct{}, 1), slog.New(slog.DiscardHandler))
+	r := newDiskCheck(dir, make(chan struct{}, 1), func(bool, string, string) {}, slog.New(slog.DiscardHandler))
 	if r.Problem() != "its data directory is missing" {
 		t.Fatalf("why: %q", r.Problem())
 	}

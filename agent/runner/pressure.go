@@ -79,8 +79,8 @@ func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, las
 	victim, ok := s.victim(pods, threshold, free, last.free-free)
 	*last = shortage{nextMeasurement(begun, storageInterval), free, used}
 	if ok {
-		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s.",
-			s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
+		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
+			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
 	} else if r.deps.Failed != nil {
 		r.deps.Failed() // if the disk is full, the node reports DiskPressure
 	}

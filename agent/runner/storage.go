@@ -150,7 +150,7 @@ func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 	}
 	r.deps.Log.Warn("pod evicted", "pod", pe.pod.Key().String(), "epoch", ref.Epoch, "why", why)
 	if pe.stopped || pe.status.Phase.Final() {
-		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: pod.ReasonEvicted, Message: why + " Its volumes and logs are deleted."})
+		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: pod.ReasonEvicted, Message: why})
 	}
 	pe.machine.Evict(why)
 	r.saveLocked(pe)

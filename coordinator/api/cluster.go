@@ -40,17 +40,12 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {
 			resp.Leader = l.Owner
 		}
-		var broken []*fleet.Node
 		for _, n := range f.Nodes {
 			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
-			if n.Verdict() == spec.VerdictReady && n.Info != nil && n.Info.NetworkUnavailable != "" {
-				broken = append(broken, n)
-			}
 		}
-		if len(broken) > 0 {
-			resp.Warnings = append(resp.Warnings, fmt.Sprintf("the pod network is unavailable on %d of %d nodes; on %s, %s",
-				len(broken), len(f.Nodes), broken[0].Name, broken[0].Info.NetworkUnavailable))
-		}
+		resp.Warnings = slices.Concat(resp.Warnings,
+			nodeWarning(f.Nodes, "the pod network is unavailable", func(i *spec.NodeInfo) string { return i.NetworkUnavailable }),
+			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart }))
 		resp.PodStates = map[string]int32{}
 		for _, p := range f.Pods {
 			resp.PodStates[string(p.State(f.View))]++
@@ -76,6 +71,18 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))
 	}
 	return resp, nil
+}
+
+// nodeWarning counts the Ready nodes for which cause is not empty, and describes the first. It returns nil if there is none.
+func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
+	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
+		return n.Verdict() != spec.VerdictReady || n.Info == nil || cause(n.Info) == ""
+	})
+	if len(affected) == 0 {
+		return nil
+	}
+	first := affected[0]
+	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
 }
 
 func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersRequest) (*musterv1.ListMembersResponse, error) {

@@ -22,14 +22,15 @@ func TestNodeGetsNoPodThatItWouldRefuse(t *testing.T) {
 		want         string
 	}{
 		"the node's user":         {container: as(program, own), security: spec.PodSecurity{RunAsUser: other, FSGroup: own}},
-		"another user":            {container: as(program, other), want: "user 1000 (not in --host-user-allow)"},
+		"another user":            {container: as(program, other), want: "user 1000 (not in the agent's --host-user-allow)"},
+		"a user and a group":      {container: as(program, other), security: spec.PodSecurity{FSGroup: other}, want: "allow) and group 1000"},
 		"the pod's user":          {container: program, security: spec.PodSecurity{RunAsUser: other}, want: "user 1000"},
 		"runAsGroup":              {container: program, security: spec.PodSecurity{RunAsGroup: other}, want: "group 1000"},
 		"fsGroup":                 {container: program, security: spec.PodSecurity{FSGroup: other}, want: "group 1000"},
 		"supplementalGroups":      {container: program, security: spec.PodSecurity{SupplementalGroups: []int64{65534, 42}}, want: "group 42"},
 		"any user in an image":    {container: as(image, other), requireImage: true},
 		"an ignored image":        {container: as(image, other), lacks: RunImages, want: "user 1000"},
-		"no image":                {container: program, requireImage: true, want: "refusing containers without an image (--require-image)"},
+		"no image":                {container: program, requireImage: true, want: "(the agent has --require-image)"},
 		"muster's port":           {container: port("UDP", 7702), want: "with host port 7702/UDP in use by muster"},
 		"a program's port":        {container: port("TCP", 22), want: "port 22/TCP in use by a program"},
 		"a program's UDP port":    {container: port("UDP", 123), want: "port 123/UDP in use by a program"},

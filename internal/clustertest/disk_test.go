@@ -72,6 +72,11 @@ spec:
 		}
 	}
 	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool { pressed, _ := c.nodeState("node-2"); return pressed })
+	c.Eventually(10*time.Second, "the status and an event report the full disk", func() bool {
+		status, _ := c.Try("status")
+		events, _ := c.Try("get", "events", "--for", "node/node-2")
+		return strings.Contains(status, "no pod can start on 1 of") && strings.Contains(events, "NodeHasDiskPressure")
+	})
 	c.Apply(pod("after", there))
 	c.Eventually(10*time.Second, "a pod pinned to node-2 shows why it is pending", func() bool {
 		out, err := c.Try("describe", "pod", "after")

@@ -239,8 +239,8 @@ func TestOnHostsDefaultNodeRunsHostProgramsOnlyAsItsOwnUser(t *testing.T) {
 	c.Apply(fastPod("plain", program) + fastPod("user", program+", securityContext: {runAsUser: 1234}") +
 		fastPod("group", program, "securityContext: {supplementalGroups: [42]}") +
 		webPod("image", "80", "", "securityContext: {runAsUser: 1234, fsGroup: 42}"))
-	c.mustWarn("user", "FailedScheduling", "user 1234 (not in --host-user-allow)")
-	c.mustWarn("group", "FailedScheduling", "group 42 (not in --host-group-allow)")
+	c.mustWarn("user", "FailedScheduling", "user 1234 (not in the agent's --host-user-allow)")
+	c.mustWarn("group", "FailedScheduling", "group 42 (not in the agent's --host-group-allow)")
 	c.mustBeReady("plain", "image")
 	if groups := strings.Fields(c.Muster("exec", "plain", "--", "id", "-G")); len(groups) != 1 || groups[0] == "0" {
 		t.Errorf("a host program has the groups %q", groups)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // MaxHostIDs limits each list of a HostPolicy.
@@ -44,22 +45,29 @@ func (s *PodSpec) RunAs() (all []RunAs) {
 	return all
 }
 
-// Refusal describes the first request that the policy refuses, with the agent's setting for it. It returns "" if the policy allows
+// Refusal describes the first container that the policy refuses, with the agent's settings for it. It returns "" if the policy allows
 // all containers. If runImages is false, the containers that have an image run a host program too.
 func (h *HostPolicy) Refusal(containers []RunAs, runImages bool) string {
-	missing := func(allowed, ids []int64) int {
-		return slices.IndexFunc(ids, func(id int64) bool { return len(allowed) > 0 && !slices.Contains(allowed, id) })
-	}
 	for _, c := range containers {
-		switch user, group := missing(h.Users, c.Users), missing(h.Groups, c.Groups); {
-		case c.HasImage && runImages:
-		case h.RequireImage:
-			return "containers without an image (--require-image)"
-		case user >= 0:
-			return fmt.Sprintf("host programs as user %d (not in --host-user-allow)", c.Users[user])
-		case group >= 0:
-			return fmt.Sprintf("host programs in group %d (not in --host-group-allow)", c.Groups[group])
+		if c.HasImage && runImages {
+			continue
+		}
+		if h.RequireImage {
+			return "containers without an image (the agent has --require-image)"
+		}
+		if ids := slices.Concat(refusedID("user", h.Users, c.Users), refusedID("group", h.Groups, c.Groups)); len(ids) > 0 {
+			return "containers without an image with " + strings.Join(ids, " and ")
 		}
 	}
 	return ""
+}
+
+// refusedID describes the first of ids that is not allowed. kind is "user" or "group". It returns nil if all are allowed.
+func refusedID(kind string, allowed, ids []int64) []string {
+	for _, id := range ids {
+		if len(allowed) > 0 && !slices.Contains(allowed, id) {
+			return []string{fmt.Sprintf("%s %d (not in the agent's --host-%[1]s-allow)", kind, id)}
+		}
+	}
+	return nil
 }

@@ -793,6 +793,9 @@ func (h *host) listing() string {
 	}
 	defer k.close()
 	s, err := k.observe(namesOf(h.name))
+	for errors.Is(err, netlink.ErrDumpInterrupted) { // a link was deleted during the listing
+		s, err = k.observe(namesOf(h.name))
+	}
 	if err != nil {
 		h.t.Fatal(err)
 	}

@@ -113,7 +113,8 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	}
 	return fmt.Sprintf(`%s, probably because of a firewall. For ufw, run "ufw route allow from %[2]s; ufw route allow to %[2]s; `+
 		`ufw allow from %[2]s to any port 53". For firewalld, run "firewall-cmd --permanent --zone=trusted --add-source=%[2]s `+
-		`--add-source=%s; firewall-cmd --reload". For others, see "Firewalls" in docs/operations.md`, blocked, cluster, n.segment(w.self))
+		`--add-source=%s; firewall-cmd --reload". For others, accept packets from and to %[2]s in the forward chain, `+
+		`and those from %[2]s to port 53 in the input chain`, blocked, cluster, n.segment(w.self))
 }
 
 // segment returns the network in which the node has the address self.
