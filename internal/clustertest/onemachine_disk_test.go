@@ -88,6 +88,30 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c.Eventually(30*time.Second, "an event names the pod", func() bool { return c.warning("filler", "Evicted") != "" })
 }
 
+// On ext4, a fallocate that fails for lack of space keeps the blocks that it got (seen on Linux 7.3). The store's reserve must not take the
+// space for the start in this way.
+func TestCoordinatorStartsAgainAndAgainOnAFullDisk(t *testing.T) {
+	c := startSmallMachine(t)
+	c.Process("node-1").Signal(syscall.SIGKILL)
+	value := strings.Repeat("x", 400<<10)
+	c.Apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: first}}")
+	for round := range 3 {
+		fill(t, filepath.Join(c.Dir, fmt.Sprint("filler-", round)))
+		for i := range 12 { // more than the reserve accepts
+			manifest := fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, metadata: {name: c%d-%d}, data: {k: %s}}", round, i, value)
+			_, _ = c.run(manifest, "apply", "-f", "-")
+		}
+		c.Process("coordinator").Signal(syscall.SIGKILL)
+		c.Process("coordinator").Wait(t, 10*time.Second)
+		c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))
+		c.Eventually(30*time.Second, "the coordinator has started", func() bool {
+			_, err := os.Stat(filepath.Join(c.dataDir("coordinator"), "reserve", "0"))
+			_, unreachable := c.Try("get", "configmap", "first")
+			return err == nil && unreachable == nil
+		})
+	}
+}
+
 func TestDeploymentDoesNotReplaceAnEvictedPodAtOnce(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
