@@ -48,12 +48,14 @@ func (s signal) threshold(space datadir.Space) (threshold, free int64) {
 type shortage struct {
 	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.
 	next time.Time
-	// used is the result of the last measurement, and free is the most that has been free since then.
+	// used is the result of the last measurement, which was at the time at. free is the most that has been free since then.
+	at   time.Time
 	free int64
 	used map[container.PodRef]int64
 }
 
-// relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod.
+// relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod. The first
+// measurement of a shortage evicts nothing, because only the second shows what is growing.
 func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
 	threshold, free := s.threshold(space)
 	if free >= threshold {
@@ -76,15 +78,25 @@ func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, las
 		used[u.ref] = s.used(r.measure(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
 	}
-	victim, ok := s.victim(pods, threshold, free, last.free-free)
-	*last = shortage{nextMeasurement(begun, storageInterval), free, used}
-	if ok {
+	before := *last
+	if threshold, free = s.threshold(r.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
+		*last = shortage{}
+		return
+	}
+	if *last = (shortage{at: time.Now(), free: free, used: used}); before.used == nil {
+		return
+	}
+	last.next = nextMeasurement(begun, storageInterval)
+	if victim, ok := s.victim(pods, threshold, free, before.free-free, last.at.Sub(before.at)); ok {
 		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
 			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
 	} else if r.deps.Failed != nil {
 		r.deps.Failed() // if the disk is full, the node reports DiskPressure
 	}
 }
+
+// lossHorizon is how long the space from an eviction must last, if the eviction does not stop the loss.
+const lossHorizon = time.Minute
 
 // candidate is a pod's usage of one resource, and its growth since the last measurement.
 type candidate struct {
@@ -94,22 +106,28 @@ type candidate struct {
 }
 
 // victim chooses the pod to evict. It reports false if no eviction would help. lost is how much the free space has shrunk since the last
-// measurement, and is not positive at the first one.
+// measurement, which was the time elapsed ago.
 //
-// Evictions help if they can end the shortage and free at least half of the threshold. The largest pod goes first. Pods of the class Stay
-// count only if the others are not enough. If even all pods are not enough, something else has filled the disk. A pod is then evicted only
-// if it is taking the rest: it caused half of the loss, and it uses more than is left.
-func (s signal) victim(pods []candidate, threshold, free, lost int64) (candidate, bool) {
+// Evictions help if they can end the shortage and free at least half of the threshold. If something else causes most of the loss, they must
+// also make room for lossHorizon of it. The largest pod goes first. Pods of the class Stay count only if the others are not enough.
+//
+// If even all pods are not enough, something else has filled the disk. A pod is then evicted only if it is taking the rest: it caused half
+// of the loss, and it uses more than is left.
+func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed time.Duration) (candidate, bool) {
 	slices.SortFunc(pods, func(a, b candidate) int { return cmp.Compare(b.used, a.used) })
-	var total int64
+	var total, growth int64
 	for _, stay := range []bool{false, true} {
 		var group []candidate
 		for _, p := range pods {
 			if p.stay == stay {
-				group, total = append(group, p), total+p.used
+				group, total, growth = append(group, p), total+p.used, growth+p.growth
 			}
 		}
-		if total >= max(threshold-free, threshold/2) {
+		need := max(threshold-free, threshold/2)
+		if lost > 2*growth {
+			need += int64(float64(max(lost, 0)) * lossHorizon.Seconds() / max(elapsed, spaceInterval).Seconds())
+		}
+		if total >= need && len(group) > 0 {
 			return group[0], true
 		}
 	}

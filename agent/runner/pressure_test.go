@@ -108,6 +108,44 @@ func TestDiskPressureEvictsOnlyPodsWhoseEvictionHelps(t *testing.T) {
 	}
 }
 
+func TestAQuietPodIsNotEvictedForAWriterThatWouldTakeItsSpace(t *testing.T) {
+	for writer, want := range map[string]int{"other": 0, "s": 1} {
+		withFixture(t, func(t *testing.T, b *fixture) {
+			d := b.useDisk(false)
+			b.fullSync(1, fast(pod("a"), 1), runner.Assignment{Pod: pod("s"), Epoch: 1, Class: spec.Stay})
+			d.set("a", 80)
+			for units := int64(700); units <= 920; units += 5 {
+				d.set(writer, units)
+				b.settle(100 * time.Millisecond)
+			}
+			if b.calls("RemovePod a") != 0 || b.calls("RemovePod s") != want {
+				t.Errorf("with the writer %q: %v", writer, b.fake.Calls())
+			}
+		})
+	}
+}
+
+func TestNoPodIsEvictedIfTheShortageEndsDuringTheMeasurement(t *testing.T) {
+	withFixture(t, func(t *testing.T, b *fixture) {
+		d := b.useDisk(false)
+		measure, calls := b.fake.Disk, 0
+		b.fake.Disk = func(ref container.PodRef) container.DiskUsage {
+			if calls++; calls == 3 { // the second measurement begins
+				d.set("b", 0)
+			}
+			return measure(ref)
+		}
+		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 1))
+		b.settle(time.Second)
+		d.set("a", 100)
+		d.set("b", 850)
+		b.settle(time.Minute)
+		if calls != 4 || b.calls("RemovePod") != 0 {
+			t.Errorf("%d measurements, calls %v", calls, b.fake.Calls())
+		}
+	})
+}
+
 func TestAFinishedPodLosesTheDataThatFillsTheDisk(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		d, p := b.useDisk(false), pod("a")
@@ -118,7 +156,7 @@ func TestAFinishedPodLosesTheDataThatFillsTheDisk(t *testing.T) {
 		b.fullSync(1, fast(p, 1))
 		b.settle(time.Second)
 		d.set("a", 1000)
-		b.settle(time.Second)
+		b.settle(2 * time.Second)
 		if s := b.mustStatus("a", 1).Status; s.Phase != spec.PhaseSucceeded || b.calls("RemovePod") != 1 {
 			t.Errorf("phase %s, calls %v", s.Phase, b.fake.Calls())
 		}

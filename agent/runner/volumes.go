@@ -19,6 +19,12 @@ import (
 // Otherwise they are stored on disk.
 func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	secretsInMemory := r.cfg.Isolation == container.IsolationFull
+	var inMemory int64
+	for _, v := range p.Spec.Volumes {
+		if v.EmptyDir != nil && v.EmptyDir.Memory {
+			inMemory++
+		}
+	}
 	for _, v := range p.Spec.Volumes {
 		if v.EmptyDir == nil && v.Files == nil {
 			continue
@@ -33,8 +39,8 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 		}
 		size := v.EmptyDir.SizeLimit
 		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
-		// the size at the pod's limit. Without a limit, a full volume must leave memory for other pods, because no kill frees its pages.
-		limit := cmp.Or(podLimits(&p.Spec, 0).MemoryBytes, r.cfg.Allocatable.MemoryBytes/2)
+		// the size at the pod's limit. Without one, full volumes must leave memory for other pods: no kill frees their pages.
+		limit := cmp.Or(podLimits(&p.Spec, 0).MemoryBytes, r.cfg.Allocatable.MemoryBytes/2/max(1, inMemory))
 		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
 		}

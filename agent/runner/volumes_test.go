@@ -25,3 +25,12 @@ func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestMemoryVolumesOfAPodWithoutALimitShareHalfOfTheNode(t *testing.T) {
+	memory := &spec.EmptyDir{Memory: true}
+	p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "a", EmptyDir: memory}, {Name: "b", EmptyDir: memory}}}}
+	got := (&Runner{cfg: Config{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)
+	if got[0].SizeLimit != 250 || got[1].SizeLimit != 250 {
+		t.Errorf("got %+v, want 250 bytes each", got)
+	}
+}
