@@ -100,7 +100,6 @@ type Agent struct {
 // unless the machine shuts down. Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
-	a.lowerOOMScore()
 	// The order matters: each function may use only the components that earlier functions have built.
 	for _, step := range []func(context.Context) error{
 		a.exportLogs,
@@ -109,6 +108,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.joinCluster,
 		a.findAddress,
 		a.findSupervisor,
+		a.lowerOOMScore,
 		a.startGuard,
 		a.openLease,
 		a.findPorts,

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"runtime"
@@ -56,8 +57,9 @@ func (a *Agent) limitPods(groups *cgroup.Manager) (err error) {
 
 // lowerOOMScore makes the kernel kill this process last when memory runs out. The guard and the supervisors inherit the value, which is
 // the kubelet's. Containers get their own.
-func (a *Agent) lowerOOMScore() {
+func (a *Agent) lowerOOMScore(context.Context) error {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-999"), 0); err != nil {
 		a.log.Info("cannot lower the agent's oom_score_adj without CAP_SYS_RESOURCE: containers still get higher values", "err", err)
 	}
+	return nil
 }
