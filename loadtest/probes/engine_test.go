@@ -12,7 +12,7 @@ import (
 )
 
 // measure runs the prober with a fake clock. The callback returns the duration of the n-th probe attempt.
-func measure(t *testing.T, j EngineJob, attempt func(n int) time.Duration) (r *EngineRun, samples []Sample) {
+func measure(t *testing.T, j EngineJob, duration func(n int) time.Duration) (r *EngineRun, samples []Sample) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := make(chan int, 1)
@@ -28,7 +28,7 @@ func measure(t *testing.T, j EngineJob, attempt func(n int) time.Duration) (r *E
 		}, attempt: func(context.Context, *probe.Request) probe.Result {
 			i := <-n
 			n <- i + 1
-			time.Sleep(attempt(i))
+			time.Sleep(duration(i))
 			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}}
 		if err := e.run(t.Context()); err != nil {
