@@ -15,6 +15,11 @@ rest  = $$(go list ./... | grep -v /internal/clustertest)
 test_uid := 65534
 # Where the images of real servers are cached.
 IMAGES ?= .cache/images
+# Where the disks of test-guest are cached, and its architectures.
+GUESTS ?= .cache/guests
+GUEST_ARCH ?= amd64 arm64
+# The file that build writes.
+out := bin/muster
 # The commit in "muster version". Set it by hand to build without a Git checkout.
 COMMIT ?= $(shell test -e .git && git describe --always --abbrev=8 --exclude='*' --dirty=.dirty 2>/dev/null)
 
@@ -28,7 +33,7 @@ help: ## list the targets
 .PHONY: build
 build: ## build bin/muster, with the supervisor binary embedded
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
-	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o bin/muster ./cmd/muster
+	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o $(out) ./cmd/muster
 
 .PHONY: build-arm64
 build-arm64: ## check that the supervisor and the agent compile for arm64
@@ -60,7 +65,7 @@ model: ## check the fence's model with 300,000 seeded histories
 soak: build ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) soak-images; else echo 'not root: skipping soak-images'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) soak-images test-guest; else echo 'not root: skipping soak-images and test-guest'; fi
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=10m
@@ -72,6 +77,16 @@ $(IMAGES)/built: internal/tools/images/build.sh $(wildcard internal/tools/images
 .PHONY: soak-images
 soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Java and Python in a cluster (needs mmdebstrap)
 	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run 'RealServers|PostgreSQL' $(e2e)
+
+# The build for this machine comes last, so that the embedded supervisor stays that of this machine.
+.PHONY: test-guest
+test-guest: ## as root: test on Debian 12 under qemu, amd64 and arm64 (GUEST_ARCH=arm64 and CHECK=Fence select)
+	for arch in $(GUEST_ARCH); do \
+		internal/tools/guest/build.sh $(GUESTS)/$$arch $$arch && GOARCH=$$arch $(MAKE) build out=bin/muster-$$arch || exit; \
+	done
+	$(MAKE) build
+	MUSTER_GUESTS='$(abspath $(GUEST_ARCH:%=$(GUESTS)/%))' MUSTER_BIN=$(CURDIR)/bin/muster \
+		go test -count=1 -v -timeout 2h -run 'TestGuest//($(CHECK))' ./internal/guesttest
 
 .PHONY: crosscheck
 crosscheck: ## compare cgroup handling with containerd/cgroups
