@@ -40,7 +40,8 @@ func ResolvConf(p *spec.Pod, server, node string) string {
 		} else {
 			servers = nodeConf.Servers
 		}
-		searches = append(searches, nodeConf.Search...)
+		// systemd-resolved writes the domain ".", with which musl 1.2.3 finds no outside name.
+		searches = append(searches, slices.DeleteFunc(nodeConf.Search, func(domain string) bool { return domain == "." })...)
 	}
 	if d := s.DNS; d != nil {
 		servers, searches = append(servers, d.Nameservers...), append(searches, d.Searches...)
