@@ -56,12 +56,12 @@ linters:
           files:
             - "${base-path}/agent/pod/*.go"
             - "${base-path}/agent/health/*.go"
-            - "${base-path}/coordinator/failover/*.go"
-            - "${base-path}/coordinator/placement/*.go"
-            - "${base-path}/coordinator/podnet/*.go"
-            - "${base-path}/coordinator/disruption/*.go"
-            - "${base-path}/coordinator/restartlimit/*.go"
-            - "${base-path}/coordinator/workload/*.go"
+            - "${base-path}/coordinator/leader/failover/*.go"
+            - "${base-path}/coordinator/leader/placement/*.go"
+            - "${base-path}/coordinator/network/podnet/*.go"
+            - "${base-path}/coordinator/api/disruption/*.go"
+            - "${base-path}/coordinator/restarts/restartlimit/*.go"
+            - "${base-path}/coordinator/leader/workload/*.go"
             - "${base-path}/internal/spec/*.go"
             - "${base-path}/internal/probelint/*.go"
             - "${base-path}/internal/diagnosis/*.go"
@@ -184,7 +184,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartlimit|coordinator/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/musterhq/muster/coordinator/snapshot"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/telemetry"
 )

@@ -16,11 +16,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/coordinator/activelock"
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/election/activelock"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restore"
-	"github.com/musterhq/muster/coordinator/servicenet"
-	"github.com/musterhq/muster/coordinator/snapshot"
+	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"

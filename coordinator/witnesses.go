@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/leader"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/membership"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/coordinator/failover"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/membership"
 )

@@ -11,7 +11,7 @@ import (
 // coordinator allows the restart sooner.
 const deferralReportDelay = time.Second
 
-// Limiter is what the restart limiter has decided for this pod; see coordinator/restartlimit. With the zero value, a liveness
+// Limiter is what the restart limiter has decided for this pod; see coordinator/restarts/restartlimit. With the zero value, a liveness
 // failure restarts the container immediately.
 type Limiter struct {
 	On bool

@@ -18,13 +18,13 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/musterhq/muster/coordinator/endpoints"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/placement"
-	"github.com/musterhq/muster/coordinator/probes"
-	"github.com/musterhq/muster/coordinator/servicenet"
+	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/network/servicenet"
+	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"

@@ -1,7 +1,7 @@
 package api
 
 import (
-	"github.com/musterhq/muster/coordinator/disruption"
+	"github.com/musterhq/muster/coordinator/api/disruption"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/kind"

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 
-	"github.com/musterhq/muster/coordinator/activelock"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/election/activelock"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/coordinator/disruption"
+	"github.com/musterhq/muster/coordinator/api/disruption"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/servicenet"
+	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"

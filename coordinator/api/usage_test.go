@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/usage"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )

@@ -23,14 +23,14 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/musterhq/muster/coordinator/endpoints"
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/probes"
-	"github.com/musterhq/muster/coordinator/restore"
+	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
-	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"

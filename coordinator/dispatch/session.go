@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/musterhq/muster/coordinator/endpoints"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )

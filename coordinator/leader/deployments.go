@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restore"
+	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/workload"
 	"github.com/musterhq/muster/internal/spec"
 )
 

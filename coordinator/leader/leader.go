@@ -23,11 +23,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/election"
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"

@@ -13,11 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/election"
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/podnet"
+	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )

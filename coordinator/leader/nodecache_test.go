@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/placement"
+	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"

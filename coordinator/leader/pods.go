@@ -3,8 +3,8 @@ package leader
 import (
 	"time"
 
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/restore"
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )

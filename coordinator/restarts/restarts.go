@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restartlimit"
+	"github.com/musterhq/muster/coordinator/restarts/restartlimit"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"

@@ -94,7 +94,7 @@ type ServicePort struct {
 }
 
 // Endpoints lists the addresses that receive the traffic of one Service. It is usually computed by the package
-// coordinator/endpoints, and not stored. Only an Endpoints object that a user created is stored.
+// coordinator/network/endpoints, and not stored. Only an Endpoints object that a user created is stored.
 type Endpoints struct {
 	// Meta has the name, namespace and labels of the Service. Meta.Revision is the highest store revision of the data from which
 	// the endpoints were computed.

@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/coordinator/restore"
-	"github.com/musterhq/muster/coordinator/snapshot"
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
-	"github.com/musterhq/muster/coordinator/podnet"
-	"github.com/musterhq/muster/coordinator/servicenet"
-	"github.com/musterhq/muster/coordinator/snapshot"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/network/podnet"
+	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/fence"
 )

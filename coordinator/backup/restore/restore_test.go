@@ -14,8 +14,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
