@@ -55,7 +55,7 @@ linters:
           list-mode: strict
           files:
             - "${base-path}/agent/pod/*.go"
-            - "${base-path}/agent/health/*.go"
+            - "${base-path}/agent/probing/health/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
             - "${base-path}/coordinator/leader/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
@@ -184,7 +184,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -90,7 +90,7 @@ test-guest: ## as root: test on Debian 12 under qemu, amd64 and arm64 (GUEST_ARC
 
 .PHONY: crosscheck
 crosscheck: ## compare cgroup handling with containerd/cgroups
-	cd agent/cgroup/crosscheck && go vet ./... && go test -count=1 ./...
+	cd agent/container/cgroup/crosscheck && go vet ./... && go test -count=1 ./...
 
 .PHONY: oracle
 oracle: ## compare defaulting and validation of generated pods with Kubernetes
@@ -102,7 +102,7 @@ mutants: ## check that the tests catch bugs injected into the probe rules and th
 
 .PHONY: fuzz
 fuzz: ## fuzz both HTTP probe implementations and compare their results (30s, or MUSTER_FUZZ)
-	go test -run '^$$' -fuzz FuzzBothPaths -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probe
+	go test -run '^$$' -fuzz FuzzBothPaths -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probing/attempt
 
 .PHONY: bench
 bench: ## run the benchmarks

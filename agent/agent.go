@@ -25,11 +25,11 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/guard"
+	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
-	"github.com/musterhq/muster/agent/prepull"
-	"github.com/musterhq/muster/agent/probe"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -82,7 +82,7 @@ type Agent struct {
 	metrics        *telemetry.Metrics
 	services       *services
 	dns            *dns.Server
-	attempter      *probe.Attempter
+	attempter      *attempt.Attempter
 	reports        *runner.ProbeReports
 	results        *session.Results
 	probing        *Probing

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/musterhq/muster/agent/history"
+	"github.com/musterhq/muster/agent/probing/history"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/spec"
 )

@@ -50,7 +50,7 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	m := &metrics{pods: map[spec.ObjectName]*series{}}
 	t.SetText(m.write)
 	var err error
-	m.lag, err = t.Meter("agent/prober").Float64Histogram("muster_prober_lag", metric.WithUnit("s"),
+	m.lag, err = t.Meter("agent/probing/prober").Float64Histogram("muster_prober_lag", metric.WithUnit("s"),
 		metric.WithDescription("Delay between the scheduled and the actual start of probe attempts."),
 		metric.WithExplicitBucketBoundaries(0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5))
 	return m, err

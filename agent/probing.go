@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/musterhq/muster/agent/history"
-	"github.com/musterhq/muster/agent/probe"
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/agent/probing/history"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/spec"
@@ -47,7 +47,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 
 // buildProber builds the prober and its two output queues: a.reports for the agent's pod runner, and a.results for the coordinator.
 func (a *Agent) buildProber(context.Context) (err error) {
-	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewProbeReports(), session.NewResults()
+	a.attempter, a.reports, a.results = attempt.New(a.runtime), runner.NewProbeReports(), session.NewResults()
 	a.onStop(a.attempter.Wait)
 	a.probing, err = NewProbing(prober.Config{
 		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,

@@ -6,7 +6,7 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/internal/spec"
 )
 

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/image"
-	"github.com/musterhq/muster/agent/prepull"
+	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"

@@ -20,8 +20,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/probe"
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -159,7 +159,7 @@ type Deps struct {
 	// CollectImages deletes unused images if the disk is almost full. It is optional.
 	CollectImages func()
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
-	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial probe.DialFunc) error
+	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial attempt.DialFunc) error
 	Log      *slog.Logger
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/lease"
 	machine "github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/agent/probe"
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
@@ -199,7 +199,7 @@ func (a addresses) Release(uid string) {
 	delete(a.ips, uid)
 }
 
-func (b *fixture) httpHook(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port, _ probe.DialFunc) error {
+func (b *fixture) httpHook(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port, _ attempt.DialFunc) error {
 	return b.notify(ctx, a, address)
 }
 

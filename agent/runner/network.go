@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/agent/probe"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -44,7 +44,7 @@ func (r *Runner) ReportPortConflicts(reserved *spec.ReservedPorts) {
 
 // dialer returns the function that connects to the host of a pod's probes and hooks. It returns nil if the pod shares the node's
 // network, because such a pod reaches everything that the agent reaches.
-func (r *Runner) dialer(pe *podEntry) probe.DialFunc {
+func (r *Runner) dialer(pe *podEntry) attempt.DialFunc {
 	if !r.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/probe"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -41,7 +41,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 		cfg:  Config{PodNetwork: true},
 		deps: Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
 	}
-	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{}}), probe.New(nil)
+	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{}}), attempt.New(nil)
 	const inPod, metadata = "dialed in the pod", "--allow-cloud-metadata"
 	for _, x := range []struct {
 		host string
@@ -63,7 +63,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 		}
 		outputs := []string{fmt.Sprint(attempter.HTTPHook(t.Context(), get, "", nil, dial))}
 		for _, h := range handlers {
-			q := &probe.Request{Probe: &spec.Probe{Handler: h, Timeout: time.Minute}, Dial: dial}
+			q := &attempt.Request{Probe: &spec.Probe{Handler: h, Timeout: time.Minute}, Dial: dial}
 			outputs = append(outputs, attempter.Attempt(t.Context(), q).Output)
 		}
 		for i, got := range outputs {

@@ -3,7 +3,7 @@ package runner
 import (
 	"sync"
 
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )

@@ -20,7 +20,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/spec"
 )

@@ -6,7 +6,7 @@
 //
 // session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
 // results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
-// decisions are in agent/lease, agent/runner and agent/prober.
+// decisions are in agent/lease, agent/runner and agent/probing/prober.
 package session
 
 import (
@@ -26,7 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/prepull"
+	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/fence"

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
 // rounds returns how many times tests repeat a simulated failure. The default is 2, and MUSTER_ROUNDS overrides it.

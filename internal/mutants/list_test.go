@@ -1,15 +1,15 @@
 package mutants
 
 const (
-	healthGo  = "agent/health/health.go"
+	healthGo  = "agent/probing/health/health.go"
 	machineGo = "agent/pod/machine.go"
 	restartGo = "agent/pod/restart.go"
 	initGo    = "agent/pod/init.go"
 	statusGo  = "agent/pod/status.go"
-	proberGo  = "agent/prober/prober.go"
-	probeGo   = "agent/probe/probe.go"
-	httpGo    = "agent/probe/http.go"
-	fastGo    = "agent/probe/fast.go"
+	proberGo  = "agent/probing/prober/prober.go"
+	probeGo   = "agent/probing/attempt/probe.go"
+	httpGo    = "agent/probing/attempt/http.go"
+	fastGo    = "agent/probing/attempt/fast.go"
 	checkGo   = "internal/spec/validate.go"
 )
 
@@ -40,7 +40,7 @@ var mutants = []mutant{
 	{"3.3.10", fastGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
 	{"3.4.1", fastGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},
 	{
-		"3.5", "agent/probe/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`,
+		"3.5", "agent/probing/attempt/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`,
 		`result.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING:`,
 	},
 	// Retries and unknown results.

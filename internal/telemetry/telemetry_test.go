@@ -56,7 +56,7 @@ func TestGloballyRegisteredMetricsAreNotServed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	count, err := m.Meter("github.com/musterhq/muster/agent/prober").Int64Counter("prober_probe")
+	count, err := m.Meter("github.com/musterhq/muster/agent/probing/prober").Int64Counter("prober_probe")
 	if err != nil {
 		t.Fatal(err)
 	}

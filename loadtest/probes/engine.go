@@ -21,8 +21,8 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/probe"
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
@@ -113,7 +113,7 @@ func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	defer cancel()
-	var exec probe.Execer
+	var exec attempt.Execer
 	var pods *execPods
 	if j.Kind == KindExec {
 		if pods, err = startPods(ctx, &j); err != nil {
@@ -127,7 +127,7 @@ func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 		exec = pods.runtime
 	}
 	enc := json.NewEncoder(out)
-	attempter := probe.New(exec)
+	attempter := attempt.New(exec)
 	e := &engine{
 		job: &j, pods: pods, attempt: attempter.Attempt, begin: attempter.Begin, send: func(s engineMessage) error { return enc.Encode(s) },
 	}
@@ -154,9 +154,9 @@ func ReadRun(engine *harness.Child, sampled func(Sample)) (*EngineRun, error) {
 type engine struct {
 	job     *EngineJob
 	pods    *execPods
-	attempt func(context.Context, *probe.Request) probe.Result
+	attempt func(context.Context, *attempt.Request) attempt.Result
 	// begin is passed to the prober as prober.Config.Begin. It may be nil.
-	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
+	begin func(context.Context, *attempt.Request, attempt.Callback) (attempt.Result, attempt.Progress)
 	send  func(engineMessage) error
 }
 

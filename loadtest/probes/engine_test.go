@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/musterhq/muster/agent/probe"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -25,11 +25,11 @@ func measure(t *testing.T, j EngineJob, duration func(n int) time.Duration) (r *
 				samples = append(samples, *s.Sample)
 			}
 			return nil
-		}, attempt: func(context.Context, *probe.Request) probe.Result {
+		}, attempt: func(context.Context, *attempt.Request) attempt.Result {
 			i := <-n
 			n <- i + 1
 			time.Sleep(duration(i))
-			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
+			return attempt.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}}
 		if err := e.run(t.Context()); err != nil {
 			t.Error(err)
@@ -139,8 +139,8 @@ func TestCanceledEngineSendsPartialResult(t *testing.T) {
 				}
 				return nil
 			},
-			attempt: func(context.Context, *probe.Request) probe.Result {
-				return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
+			attempt: func(context.Context, *attempt.Request) attempt.Result {
+				return attempt.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 			},
 		}
 		if err := e.run(ctx); err != nil {

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/loadtest/harness"

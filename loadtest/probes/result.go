@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/loadtest/harness"
 )

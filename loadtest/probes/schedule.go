@@ -3,7 +3,7 @@ package probes
 import (
 	"time"
 
-	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/probing/prober"
 )
 
 // schedule is the ideal schedule of one probe: once per period, counted from its first attempt. A late attempt does not shift

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
 )

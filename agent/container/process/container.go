@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/seccomp"
+	"github.com/musterhq/muster/agent/container/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
 )

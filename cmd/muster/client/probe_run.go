@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/musterhq/muster/agent/probe"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/display"
@@ -151,7 +151,7 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, lo
 				t.container.Name, t.kind, host)
 			continue
 		}
-		local := probe.Local{Dir: "/"}
+		local := attempt.Local{Dir: "/"}
 		if t.probe.Exec != nil {
 			if !warned {
 				warned = true
@@ -159,8 +159,8 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, lo
 			}
 			local = o.local(t, host)
 		}
-		attempter, start := probe.New(local), time.Now()
-		answer := attempter.Attempt(ctx, &probe.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
+		attempter, start := attempt.New(local), time.Now()
+		answer := attempter.Attempt(ctx, &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
 		a := spec.Attempt{Start: start, Outcome: answer.Outcome, Duration: time.Since(start), CPU: answer.CPU, Lag: -1, Output: answer.Output}
 		attempter.Wait()
 		if ctx.Err() != nil {
@@ -184,7 +184,7 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, lo
 }
 
 // local returns the environment and directory for an exec probe. It warns about variables that only a node can resolve.
-func (o *options) local(t trial, host string) probe.Local {
+func (o *options) local(t trial, host string) attempt.Local {
 	env, missing := runner.LocalEnvironment(t.container, o.env.Environ(), func(path string) (string, bool) {
 		value, ok := map[string]string{"metadata.name": t.pod.Name, "metadata.namespace": t.pod.Namespace, "status.podIP": host}[path]
 		return value, ok
@@ -194,7 +194,7 @@ func (o *options) local(t trial, host string) probe.Local {
 			t.container.Name, t.kind, name)
 	}
 	dir := cmp.Or(t.container.WorkingDir, "/")
-	return probe.Local{Env: env, Dir: dir}
+	return attempt.Local{Env: env, Dir: dir}
 }
 
 // trialJSON is one line of "probe run -o json".

@@ -29,7 +29,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent"
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"

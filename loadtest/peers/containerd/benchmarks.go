@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
 const (

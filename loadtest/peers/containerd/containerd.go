@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
 // containerdConfig contains the settings that differ from containerd's defaults. The state and the socket can stay in /run,

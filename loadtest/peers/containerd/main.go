@@ -25,7 +25,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/spf13/pflag"
 
-	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
 // jobCommand is the first argument of a child process. The second argument is the child's job, encoded as JSON.

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/image"
 )

@@ -1,0 +1,181 @@
+package attempt
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxRequests limits the HTTP requests of one attempt, including redirects (rule 3.3.6).
+const maxRequests = 10
+
+// maxHeader limits the size of the response headers, in bytes.
+const maxHeader = 1 << 20
+
+// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). They have
+// no session cache, because a resumed handshake succeeds without the server's certificate and key.
+func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
+
+// httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
+type httpClient struct {
+	client *http.Client
+	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/probes.md).
+	h2c     *http.Client
+	sockets *socketPool
+}
+
+func newHTTPClient(sockets *socketPool) *httpClient {
+	c := &httpClient{sockets: sockets}
+	c.client = &http.Client{
+		Transport: &http.Transport{
+			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
+			TLSClientConfig:        tlsConfig(),
+			TLSHandshakeTimeout:    10 * time.Second,
+			DialContext:            c.dialContext,
+			MaxResponseHeaderBytes: maxHeader,
+		},
+		CheckRedirect: checkRedirect,
+	}
+	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: sockets.dial,
+		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
+	h2c.Protocols.SetUnencryptedHTTP2(true)
+	c.h2c = &http.Client{Transport: h2c, CheckRedirect: checkRedirect}
+	return c
+}
+
+// clientFor returns the client for the action's protocol.
+func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
+	if a.Protocol == spec.ProtocolHTTP2 {
+		return c.h2c
+	}
+	return c.client
+}
+
+// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is not followed, and becomes the
+// probe's response (3.3.7).
+func checkRedirect(req *http.Request, via []*http.Request) error {
+	if req.URL.Hostname() != via[0].URL.Hostname() {
+		return http.ErrUseLastResponse
+	}
+	if len(via) >= maxRequests {
+		return fmt.Errorf("stopped after %d redirects", maxRequests)
+	}
+	return nil
+}
+
+// target returns the URL to probe (rule 3.3.1 of docs/probes.md).
+func target(a *spec.HTTPAction, host string, port int) *url.URL {
+	u, err := url.Parse(a.Path)
+	if err != nil {
+		u = &url.URL{Path: a.Path}
+	}
+	u.Scheme, u.Host, u.User = strings.ToLower(a.Scheme), net.JoinHostPort(host, strconv.Itoa(port)), nil
+	if u.Opaque != "" {
+		u.Path, u.Opaque = u.Opaque, ""
+	}
+	return u
+}
+
+// setHeaders adds the configured headers and the defaults for User-Agent and Accept (rule 3.3.2).
+func setHeaders(req *http.Request, given []spec.Header, agent string) {
+	hostSet := false
+	for _, h := range given {
+		if strings.EqualFold(h.Name, "Host") {
+			if !hostSet {
+				req.Host, hostSet = h.Value, true
+			}
+			continue
+		}
+		req.Header.Add(h.Name, h.Value)
+	}
+	if _, ok := req.Header["User-Agent"]; !ok {
+		req.Header.Set("User-Agent", agent)
+	}
+	switch values, ok := req.Header["Accept"]; {
+	case !ok:
+		req.Header.Set("Accept", "*/*")
+	case len(values) > 0 && values[0] == "":
+		req.Header.Del("Accept")
+	}
+}
+
+// request builds the GET request of an HTTP probe.
+func request(ctx context.Context, a *spec.HTTPAction, host string, port int) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target(a, host, port).String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	setHeaders(req, a.Headers, UserAgent)
+	return req, nil
+}
+
+// get runs an HTTP probe with net/http.
+func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, port int) Result {
+	req, err := request(ctx, a, host, port)
+	if err != nil {
+		return errored(err)
+	}
+	return do(c.clientFor(a), req)
+}
+
+// do sends the request and converts the response to a Result.
+func do(client *http.Client, req *http.Request) Result {
+	u := req.URL
+	resp, err := client.Do(req)
+	if err != nil {
+		return failed(err.Error())
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusSwitchingProtocols {
+		// Do not read the body. After status 101, the body is the raw connection, and reading from it would ignore the deadline.
+		return failed(spec.HTTPFailureOutput(resp.StatusCode))
+	}
+	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
+	if err == nil { // the timeout sends FIN, and the server's reply to that looks like the end of a body without a length
+		err = req.Context().Err()
+	}
+	switch {
+	case err != nil && errors.Is(err, context.DeadlineExceeded):
+		return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))
+	case err != nil:
+		return failed(fmt.Sprintf("Get %q: reading the body: %v", u, err))
+	case resp.StatusCode >= 200 && resp.StatusCode < 300:
+		return Result{Outcome: spec.OutcomeSuccess, Output: string(body), CPU: -1}
+	case resp.StatusCode >= 300 && resp.StatusCode < 400:
+		return Result{Outcome: spec.OutcomeWarning, Output: clip("Probe terminated redirects, Response body: " + string(body)), CPU: -1}
+	}
+	return failed(spec.HTTPFailureOutput(resp.StatusCode))
+}
+
+// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. The
+// other arguments have the same meaning as in a Request.
+func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port, dial DialFunc) error {
+	q := &Request{Probe: &spec.Probe{Handler: spec.Handler{HTTP: action}}, Address: address, Ports: ports, Dial: dial}
+	host, port, err := q.endpoint()
+	if err != nil {
+		return err
+	}
+	req, err := http.NewRequestWithContext(q.withDial(ctx), http.MethodGet, target(action, host, port).String(), nil)
+	if err != nil {
+		return err
+	}
+	setHeaders(req, action.Headers, HookUserAgent)
+	resp, err := a.http.clientFor(action).Do(req)
+	if err != nil {
+		return err
+	}
+	if resp.StatusCode != http.StatusSwitchingProtocols { // after status 101, reading would ignore the deadline
+		_, _ = io.CopyN(io.Discard, resp.Body, MaxOutput)
+	}
+	return resp.Body.Close()
+}

@@ -1,0 +1,198 @@
+// Package attempt executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/probes.md.
+// agent/probing/prober schedules the attempts, and agent/probing/health applies the thresholds.
+//
+// [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
+//
+// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
+// the same results as the standard path (probe.go, http.go) with less CPU. Both paths end their connections in close.go.
+package attempt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// MaxOutput limits the output of an attempt, in bytes (rules 3.2.3 and 3.3.9).
+const MaxOutput = 10240
+
+// UserAgent is sent by HTTP and gRPC probes. It is the kubelet's value, because applications filter on it.
+const UserAgent = "kube-probe/1.37"
+
+// HookUserAgent is sent by httpGet hooks. It is the kubelet's value.
+const HookUserAgent = "kube-lifecycle/1.37"
+
+// Request is a probe together with its target. It caches data between attempts, so it must not be modified after the first
+// attempt or used concurrently.
+type Request struct {
+	Probe *spec.Probe
+	// Address is the pod's IP address.
+	Address string
+	// Ports is used to look up the probe's port if it is given by name.
+	Ports []spec.Port
+	// Instance is the container instance to run commands in.
+	Instance container.ContainerID
+	// Dial, if not nil, opens all connections of a probe that names a host, also those for redirects.
+	Dial DialFunc
+
+	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
+	raw  string
+	path codePath
+}
+
+// DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn.
+type DialFunc func(ctx context.Context, address string) (net.Conn, error)
+
+// dialKey is the context key of the DialFunc that replaces the default dialer.
+type dialKey struct{}
+
+// usesDial reports whether q.Dial must open the connections.
+func (q *Request) usesDial() bool {
+	p := q.Probe
+	return q.Dial != nil && (p.HTTP != nil && p.HTTP.Host != "" || p.TCP != nil && p.TCP.Host != "")
+}
+
+// withDial returns the context for the connections of an attempt.
+func (q *Request) withDial(ctx context.Context) context.Context {
+	if q.usesDial() {
+		return context.WithValue(ctx, dialKey{}, q.Dial)
+	}
+	return ctx
+}
+
+// Result is the result of one attempt.
+type Result struct {
+	// Outcome is never OutcomeInconclusive here. Package prober decides later whether a timeout was inconclusive.
+	Outcome spec.Outcome
+	// Output has up to MaxOutput bytes of output, or the error message.
+	Output string
+	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not measured.
+	CPU time.Duration
+}
+
+// Execer runs commands in containers. It is implemented by container.Runtime.
+type Execer interface {
+	Exec(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error)
+}
+
+// Attempter executes probe attempts. It is safe for concurrent use.
+type Attempter struct {
+	exec    Execer
+	http    *httpClient
+	sockets *socketPool
+	// noFastPath makes all attempts use the packages net and net/http. Tests set it to compare their results with those of fast.go.
+	noFastPath bool
+	poller     poller
+}
+
+// New returns an Attempter that runs exec probes with e.
+func New(e Execer) *Attempter {
+	client := newHTTPClient(&socketPool{})
+	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client}}
+}
+
+func errored(err error) Result {
+	return Result{Outcome: spec.OutcomeErrored, Output: err.Error(), CPU: -1}
+}
+
+func failed(output string) Result {
+	return Result{Outcome: spec.OutcomeFailure, Output: clip(output), CPU: -1}
+}
+
+func clip(s string) string { return s[:min(len(s), MaxOutput)] }
+
+// Attempt runs one attempt and blocks for at most the probe's timeout.
+func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
+	if result, ok := a.attemptFast(ctx, q); ok {
+		return result
+	}
+	if q.Probe.Exec != nil {
+		return a.execute(ctx, q)
+	}
+	host, port, err := q.endpoint()
+	if err != nil {
+		return errored(err)
+	}
+	ctx, cancel := context.WithTimeout(q.withDial(ctx), q.Probe.Timeout)
+	defer cancel()
+	switch {
+	case q.Probe.HTTP != nil:
+		return a.http.get(ctx, q.Probe.HTTP, host, port)
+	case q.Probe.TCP != nil:
+		return a.connect(ctx, net.JoinHostPort(host, strconv.Itoa(port)))
+	}
+	return a.health(ctx, net.JoinHostPort(host, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
+}
+
+// endpoint returns the host and port of an HTTP, TCP or gRPC probe. The default host is the pod's address (rule 3.1.2).
+func (q *Request) endpoint() (host string, port int, err error) {
+	var ref spec.PortRef
+	switch p := q.Probe; {
+	case p.HTTP != nil:
+		host, ref = p.HTTP.Host, p.HTTP.Port
+	case p.TCP != nil:
+		host, ref = p.TCP.Host, p.TCP.Port
+	case p.GRPC != nil:
+		ref.Number = p.GRPC.Port
+	default:
+		return "", 0, errors.New("missing probe handler")
+	}
+	if host = cmp.Or(host, q.Address); host == "" { // an empty host would mean the node's loopback
+		return "", 0, errors.New("the pod has no address")
+	}
+	port, err = resolvePort(ref, q.Ports)
+	return host, port, err
+}
+
+// resolvePort returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).
+func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
+	n := int(p.Number)
+	if p.Name != "" {
+		i := slices.IndexFunc(ports, func(port spec.Port) bool { return port.Name == p.Name })
+		if i < 0 {
+			return 0, fmt.Errorf("port %q not found", p.Name)
+		}
+		n = int(ports[i].Number)
+	}
+	if n < 1 || n > 65535 {
+		return 0, fmt.Errorf("invalid port number: %d", n)
+	}
+	return n, nil
+}
+
+// execute runs an exec probe (rule 3.2 of docs/probes.md).
+func (a *Attempter) execute(ctx context.Context, q *Request) Result {
+	command := q.Probe.Exec.Command
+	res, err := a.exec.Exec(ctx, q.Instance, container.ExecConfig{Argv: command, Timeout: q.Probe.Timeout, OutputLimit: MaxOutput})
+	switch {
+	case errors.Is(err, container.ErrTimeout):
+		words := strings.Join(command, " ")
+		return failed(fmt.Sprintf("command timed out: %q timed out after %v", words, q.Probe.Timeout))
+	case err != nil:
+		return errored(err)
+	}
+	result := Result{Outcome: spec.OutcomeSuccess, Output: clip(string(res.Stdout) + string(res.Stderr)), CPU: res.CPU}
+	if res.ExitCode != 0 {
+		result.Outcome = spec.OutcomeFailure
+	}
+	return result
+}
+
+// connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/probes.md).
+func (a *Attempter) connect(ctx context.Context, address string) Result {
+	conn, err := a.sockets.dial(ctx, "tcp", address)
+	if err != nil {
+		return failed(err.Error())
+	}
+	conn.Close()
+	return Result{Outcome: spec.OutcomeSuccess, CPU: -1}
+}

@@ -1,0 +1,94 @@
+package attempt
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file has the system calls for probes that use non-blocking sockets. The calls never block, so they use RawSyscall and
+// bypass Go's scheduler. A normal system call would wake an extra runtime thread each time the agent has been idle.
+
+// connect starts a non-blocking connect.
+func connect(fd int, to netip.AddrPort) error {
+	var port [2]byte
+	binary.BigEndian.PutUint16(port[:], to.Port())
+	if ip := to.Addr(); ip.Is4() {
+		at := unix.RawSockaddrInet4{Family: unix.AF_INET, Port: binary.NativeEndian.Uint16(port[:]), Addr: ip.As4()}
+		return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+	}
+	at := unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: binary.NativeEndian.Uint16(port[:]), Addr: to.Addr().As16()}
+	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+}
+
+// shutdown sends FIN. The socket can still receive.
+func shutdown(fd int) error {
+	return errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0))
+}
+
+// discard drops up to limit received bytes without copying them. It returns 0 at the end of the stream, and -1 with an error.
+func discard(fd, limit int) (int, error) {
+	n, _, err := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd), 0, uintptr(limit), unix.MSG_TRUNC, 0, 0)
+	return int(n), errnoErr(0, 0, err)
+}
+
+// disconnect makes a socket reusable. Call it only after both sides have sent FIN. Otherwise the peer receives a reset.
+func disconnect(fd int) error {
+	at := unix.RawSockaddrInet4{Family: unix.AF_UNSPEC}
+	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+}
+
+func read(fd int, b []byte) (int, error) {
+	n, _, err := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
+	return int(n), errnoErr(0, 0, err)
+}
+
+func write(fd int, b []byte) (int, error) {
+	n, _, err := unix.RawSyscall(unix.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
+	return int(n), errnoErr(0, 0, err)
+}
+
+func closeSocket(fd int) { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
+
+// pollConnect returns the poll events of a connecting socket, or 0 while the connect is in progress.
+func pollConnect(fd int) int16 {
+	var now unix.Timespec
+	at := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
+	n, _, err := unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&at)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
+	if err != 0 || n == 0 {
+		return 0
+	}
+	return at.Revents
+}
+
+// ready reads the available epoll events without blocking and returns their number.
+func ready(epoll int, events []unix.EpollEvent) int {
+	n, _, err := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT,
+		uintptr(epoll), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0)
+	if err != 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// errnoErr converts the results of RawSyscall to an error, which is nil on success.
+func errnoErr(_, _ uintptr, err syscall.Errno) error {
+	if err != 0 {
+		return err
+	}
+	return nil
+}
+
+// localAddr returns the local address of a socket, or the zero value on error.
+func localAddr(fd int) netip.AddrPort {
+	switch at, _ := unix.Getsockname(fd); at := at.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(at.Addr), uint16(at.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(at.Addr), uint16(at.Port))
+	}
+	return netip.AddrPort{}
+}
