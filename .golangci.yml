@@ -128,7 +128,7 @@ linters:
             - pkg: github.com/musterhq/muster/agent
               desc: agent and coordinator never import each other
         internal:
-          files: ["${base-path}/internal/**", "!${base-path}/internal/clustertest/**"]
+          files: ["${base-path}/internal/**"]
           deny:
             - pkg: github.com/musterhq/muster/coordinator
               desc: internal is the lowest layer

@@ -9,8 +9,8 @@ buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
 goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 # Cluster tests are timing-sensitive, so they run apart from other packages. Only those that mostly wait run in parallel.
-e2e  := -parallel 7 ./internal/clustertest/...
-rest  = $$(go list ./... | grep -v /internal/clustertest)
+e2e  := -parallel 7 ./test/cluster/...
+rest  = $$(go list ./... | grep -v /test/cluster)
 # The unprivileged user for test-user.
 test_uid := 65534
 # Where the images of real servers are cached.
@@ -86,7 +86,7 @@ test-guest: ## as root: test on Debian 12 under qemu, amd64 and arm64 (GUEST_ARC
 	done
 	$(MAKE) build
 	MUSTER_GUESTS='$(abspath $(GUEST_ARCH:%=$(GUESTS)/%))' MUSTER_BIN=$(CURDIR)/bin/muster \
-		go test -count=1 -v -timeout 2h -run 'TestGuest//($(CHECK))' ./internal/guesttest
+		go test -count=1 -v -timeout 2h -run 'TestGuest//($(CHECK))' ./test/guest
 
 .PHONY: crosscheck
 crosscheck: ## compare cgroup handling with containerd/cgroups
@@ -94,11 +94,11 @@ crosscheck: ## compare cgroup handling with containerd/cgroups
 
 .PHONY: oracle
 oracle: ## compare defaulting and validation of generated pods with Kubernetes
-	cd internal/oracle && go vet ./... && go test -count=1 -v -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
+	cd test/oracle && go vet ./... && go test -count=1 -v -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
 
 .PHONY: mutants
 mutants: ## check that the tests catch bugs injected into the probe rules and the fence
-	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./internal/mutants
+	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./test/mutants
 
 .PHONY: fuzz
 fuzz: ## fuzz both HTTP probe implementations and compare their results (30s, or MUSTER_FUZZ)
@@ -112,7 +112,7 @@ bench: ## run the benchmarks
 bench-services: build ## as root: compare muster with kube-proxy at 5,000 Services (needs nft)
 	cd loadtest/peers/kubelet && go test -c -o $(CURDIR)/bin/kube-proxy.test ./kubeproxy
 	MUSTER_KUBE_PROXY=$(CURDIR)/bin/kube-proxy.test go test -run '^$$' -bench . -benchtime 3s ./agent/network/proxy
-	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./internal/clustertest
+	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./test/cluster
 
 .PHONY: bench-peers
 bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (20 min; PEERS=--quick only prints, 3 min)

@@ -1,5 +1,5 @@
 # Run with "promtool test rules". This file covers the faults that take too long to cause in a real cluster.
-# TestAlertsFireInPrometheus in internal/clustertest causes all others.
+# TestAlertsFireInPrometheus in test/cluster causes all others.
 rule_files: [muster-alerts.yml]
 tests:
   - name: slow faults

@@ -545,7 +545,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// internal/oracle generates oracle.jsonl and checks its contents against Kubernetes.
+// test/oracle generates oracle.jsonl and checks its contents against Kubernetes.
 func TestValidationMatchesKubernetes(t *testing.T) {
 	data, err := os.ReadFile("testdata/oracle.jsonl")
 	if err != nil {

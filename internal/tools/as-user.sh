@@ -14,7 +14,7 @@ command -v setpriv >/dev/null || {
 }
 dir=$(mktemp -d -p /var/tmp) # pods have a private /tmp
 trap 'rm -rf "$dir"' EXIT
-go test -c -o "$dir/e2e" ./internal/clustertest
+go test -c -o "$dir/e2e" ./test/cluster
 go build -o "$dir/sample" ./deploy/examples/sample
 cp "$2" "$dir/muster"
 mkdir -p "$dir/project/deploy" "$dir/home" "$dir/tmp"

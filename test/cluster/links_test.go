@@ -1,0 +1,45 @@
+package cluster
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestLinksInTheDocsHaveTargets(t *testing.T) {
+	if os.Getenv("MUSTER_ROOT") != "" {
+		t.Skip("this copy of the project has no source files")
+	}
+	link := regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`)
+	code := regexp.MustCompile("(?ms)^```go$.*?^```$") // a call of a generic function looks like a link
+	punctuation := regexp.MustCompile(`[^\w\n #-]`)
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/decisions/*.md"} {
+		pages, _ := filepath.Glob(filepath.Join(root(), pattern))
+		if len(pages) == 0 {
+			t.Errorf("no page matches %s", pattern)
+		}
+		for _, page := range pages {
+			text, err := os.ReadFile(page)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(string(text), ""), -1) {
+				target, anchor := page, m[2]
+				if m[1] != "" {
+					target = filepath.Join(filepath.Dir(page), m[1])
+				}
+				if _, err := os.Stat(target); err != nil {
+					t.Errorf("%s: %v", page, err)
+				} else if anchor != "" {
+					content, _ := os.ReadFile(target)
+					anchors := strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(string(content)), ""), " ", "-")
+					if !strings.Contains(anchors, "#-"+anchor+"\n") {
+						t.Errorf("%s: %s has no heading #%s", page, target, anchor)
+					}
+				}
+			}
+		}
+	}
+}
