@@ -63,7 +63,7 @@ linters:
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
             - "${base-path}/coordinator/leader/workload/*.go"
             - "${base-path}/internal/spec/*.go"
-            - "${base-path}/internal/probelint/*.go"
+            - "${base-path}/cmd/muster/client/probelint/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/fence/*.go"
             - "!$test"
@@ -147,7 +147,7 @@ linters:
             - "!${base-path}/gen/**"
             - "!${base-path}/internal/wire/*.go"
             - "!${base-path}/internal/kind/*.go"
-            - "!${base-path}/internal/display/*.go"
+            - "!${base-path}/internal/kind/display/*.go"
             - "!${base-path}/client/*.go"
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
@@ -173,7 +173,7 @@ linters:
             - pkg: sigs.k8s.io/json
               desc: only manifests, kinds and printers may import Kubernetes types
         gossip:
-          files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/simnet/*.go"]
+          files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/membership/simnet/*.go"]
           deny:
             - pkg: github.com/hashicorp/memberlist
               desc: only internal/membership may import memberlist
@@ -184,7 +184,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -1,7 +1,7 @@
 package kind
 
 import (
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 // Column is the header of one column of a table.

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 type failoverProto = musterv1.Failover

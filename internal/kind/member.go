@@ -2,7 +2,7 @@ package kind
 
 import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 // Member is an agent or a coordinator as the gossip protocol sees it.

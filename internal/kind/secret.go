@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/simnet"
+	"github.com/musterhq/muster/internal/membership/simnet"
 )
 
 var key = []byte("0123456789abcdef0123456789abcdef")

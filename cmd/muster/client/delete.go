@@ -15,8 +15,8 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 type deleteFlags struct {

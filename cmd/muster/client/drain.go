@@ -15,8 +15,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"

@@ -17,7 +17,7 @@ import (
 	"k8s.io/cli-runtime/pkg/printers"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 // formats lists the output formats of "muster get". A format with "=…" takes a template as its argument. If the format's name

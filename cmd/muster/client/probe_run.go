@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"

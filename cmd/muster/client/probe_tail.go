@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 func probeTailCommand(o *options) *cobra.Command {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
 )
 

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
 

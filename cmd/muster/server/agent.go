@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
-	"github.com/musterhq/muster/internal/config"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/config"
+	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
