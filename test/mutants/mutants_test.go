@@ -28,10 +28,13 @@ var suites = map[string]struct {
 	// rapid is true if the package's tests use the rapid library. They need a flag that stops them from writing failure files.
 	rapid bool
 }{
-	"agent/probing/health": {rapid: true}, "agent/pod": {rapid: true}, "agent/probing/prober": {}, "internal/spec": {rapid: true}, "internal/event": {},
-	"agent/probing/attempt": {run: "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting"},
-	"agent":                 {run: "Counted"},
-	"coordinator":           {run: "OnlyAnAnswer"}, "coordinator/dispatch": {run: "Renewal|OldBinding"}, "coordinator/leader": {run: "Fenced|View"},
+	"agent/probing/health": {rapid: true}, "agent/pod": {rapid: true}, "internal/spec": {rapid: true},
+	"agent/probing/prober": {}, "internal/event": {},
+	"agent/probing/attempt": {
+		run: "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
+	},
+	"agent": {run: "Counted"}, "coordinator": {run: "OnlyAnAnswer"},
+	"coordinator/dispatch": {run: "Renewal|OldBinding"}, "coordinator/leader": {run: "Fenced|View"},
 	"coordinator/lease": {run: "Deleted"},
 }
 

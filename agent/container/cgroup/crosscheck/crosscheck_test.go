@@ -18,7 +18,7 @@ import (
 
 var limits = cgroup.Limits{MilliCPU: 1500, CPURequest: 250, MemoryBytes: 64 << 20, PIDs: 77}
 
-// version1 writes a mountinfo file that omits cgroup v2, and returns its path. This forces agent/container/cgroup to use v1 for CPU accounting.
+// version1 writes a mountinfo file that omits cgroup v2, and returns its path. This forces package cgroup to use v1 for CPU accounting.
 func version1(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
