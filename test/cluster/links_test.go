@@ -43,3 +43,24 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryDecisionIsLinkedFromAPage(t *testing.T) {
+	if os.Getenv("MUSTER_ROOT") != "" {
+		t.Skip("this copy of the project has no source files")
+	}
+	var docs strings.Builder
+	pages, _ := filepath.Glob(filepath.Join(root(), "docs/*.md"))
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		docs.Write(text)
+	}
+	decisions, _ := filepath.Glob(filepath.Join(root(), "docs/decisions/*.md"))
+	for _, path := range decisions {
+		if name := filepath.Base(path); !strings.Contains(docs.String(), "](decisions/"+name) {
+			t.Errorf("no page links to %s", name)
+		}
+	}
+}
