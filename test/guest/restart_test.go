@@ -64,8 +64,8 @@ func rebootStopsPodsInOrderAndKeepsData(g guest) {
 			script:    fmt.Sprintf(`trap '%s; echo goodbye; exit' TERM; echo start >>/data/diary; %s & wait`, note("SIGTERM"), webServer),
 			container: fmt.Sprintf("%s, lifecycle: {preStop: {exec: {command: [sh, -c, %q]}}}", webProbe, note("preStop")),
 		})
-	// An earlier check may have flushed the agent's rules just now.
-	g.awaitOutput(guestIP+"\nweb", "exec", "web", "--", "wget", "-qO-", "http://"+outsideIP, "http://web.default")
+	// An earlier check may have flushed the rules just now. A connection that starts before they are back can hang for minutes.
+	g.awaitOutput(guestIP+"\nweb", "exec", "web", "--", "timeout", "3", "wget", "-qO-", "http://"+outsideIP, "http://web.default")
 	g.exec("web", note("running"))
 
 	g.reboot()
