@@ -21,13 +21,16 @@ const (
 	reserveFiles, reserveFileBytes = 16, 256 << 10
 )
 
+// ReserveBytes is the space that [Lock] releases for a server's start.
+const ReserveBytes = reserveFiles * reserveFileBytes
+
 // KeepReserve sets aside 4 MiB and 16 inodes. The next [Lock] releases them, so that the server can start on a full disk. While they
 // are not free, KeepReserve retries every 10 s until ctx ends. Call it after the start. It always returns nil.
 func (d *Dir) KeepReserve(ctx context.Context) error {
 	dir := filepath.Join(d.path, reserveDir)
 	for i := 0; i < reserveFiles; {
-		_ = os.Mkdir(dir, 0o700) // if the directory is missing, allocate fails
-		if allocate(filepath.Join(dir, strconv.Itoa(i)), reserveFileBytes, 0) == nil {
+		_ = os.Mkdir(dir, 0o700) // if the directory is missing, Allocate fails
+		if Allocate(filepath.Join(dir, strconv.Itoa(i)), reserveFileBytes, 0) == nil {
 			i++
 		} else if !wake.Sleep(ctx, 10*time.Second) {
 			break
@@ -39,10 +42,8 @@ func (d *Dir) KeepReserve(ctx context.Context) error {
 // Allocate allocates disk blocks for the first n bytes of a file, which it creates if necessary. The file's size and content do not
 // change. On a file system without fallocate(2), it only creates the file.
 //
-// Allocate fails with ENOSPC, and takes nothing, unless the space that [Lock] releases stays free. A server's start needs that space.
-func Allocate(path string, n int64) error { return allocate(path, n, reserveFiles*reserveFileBytes) }
-
-func allocate(path string, n, leave int64) error {
+// Allocate fails with ENOSPC, and takes nothing, unless leave bytes stay free.
+func Allocate(path string, n, leave int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err

@@ -11,7 +11,7 @@ func TestAllocateKeepsSizeAndContent(t *testing.T) {
 	if err := os.WriteFile(path, []byte("data"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := Allocate(path, 1<<20); err != nil {
+	if err := Allocate(path, 1<<20, 0); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(path); err != nil || string(got) != "data" {

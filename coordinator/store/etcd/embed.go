@@ -121,7 +121,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}()
 	space := &reserve{dir: cfg.Dir, log: cfg.Log}
 	// etcd begins with 0.tmp, but after a run on a full disk only 1.tmp may have space. In a new store, both calls fail.
-	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes) != nil {
+	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes, datadir.ReserveBytes) != nil {
 		_ = os.Rename(space.walFile("1.tmp"), space.walFile("0.tmp"))
 	}
 	e, err := embed.StartEtcd(ec)
@@ -163,7 +163,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 	}
 	space.databaseBytes = e.Server.Backend().Size
-	if space.renewWAL() != nil { // the last run may have used most of the reserve, so keep the rest for deletions
+	if space.renewWAL(datadir.ReserveBytes) != nil { // the last run may have used most of the reserve, so keep the rest for deletions
 		space.written = maxUnreserved/2 + 1
 	}
 	space.renew()

@@ -107,7 +107,7 @@ func (s *Store) Close() error {
 	}
 	if s.server != nil {
 		s.server.Close()
-		_ = s.reserve.renewWAL() // etcd has deleted its next segment; without it, the next start has a smaller reserve
+		_ = s.reserve.renewWAL(0) // etcd has deleted its next segment: take all of that space back for the next start
 	}
 	return err
 }

@@ -91,7 +91,8 @@ func (r *reserve) refusesObjects() bool {
 
 // renew allocates the reserve. The caller must have exclusive access to r.
 func (r *reserve) renew() {
-	err := errors.Join(r.renewWAL(), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve))
+	const leave = datadir.ReserveBytes // the rest of the coordinator's start needs that space
+	err := errors.Join(r.renewWAL(leave), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve, leave))
 	if err == nil {
 		r.written, r.failed = 0, time.Time{}
 		return
@@ -105,8 +106,9 @@ func (r *reserve) renew() {
 func (r *reserve) walFile(name string) string { return filepath.Join(r.dir, "member", "wal", name) }
 
 // renewWAL deletes obsolete segments, and allocates the current segment and the next two. etcd prepares its next segment in 0.tmp
-// and 1.tmp in turn. If that fails once, it exits when it needs the segment, even if the disk has space again.
-func (r *reserve) renewWAL() (err error) {
+// and 1.tmp in turn. If that fails once, it exits when it needs the segment, even if the disk has space again. An allocation
+// fails unless leave bytes stay free.
+func (r *reserve) renewWAL(leave int64) (err error) {
 	segments, snapshots := filesOf(r.walFile(""), ".wal"), filesOf(filepath.Dir(databaseFile(r.dir)), ".snap")
 	// Both kinds of names are two numbers of 16 hex digits. The second is a Raft index. The WAL may not list the newest snapshot
 	// yet, so a start may need the entries since the one before it.
@@ -117,7 +119,7 @@ func (r *reserve) renewWAL() (err error) {
 		segments = segments[1:]
 	}
 	for _, name := range append(segments[max(0, len(segments)-1):], "0.tmp", "1.tmp") {
-		err = cmp.Or(err, datadir.Allocate(r.walFile(name), segmentBytes+overshootBytes))
+		err = cmp.Or(err, datadir.Allocate(r.walFile(name), segmentBytes+overshootBytes, leave))
 	}
 	return err
 }
