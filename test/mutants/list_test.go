@@ -113,7 +113,7 @@ var mutants = []mutant{
 	},
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
 	{"fence", "coordinator/leader/term.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
-	{"fence", "coordinator/leader/pods.go", `extraTxn.Then = keepOldBinding(p)`, ``},
+	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
 	{"fence", "coordinator/dispatch/oldbindings.go", `(b.DataDirID == "" || b.DataDirID == s.dataDirID)`, `true`},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},
 }

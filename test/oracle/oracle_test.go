@@ -20,7 +20,7 @@ import (
 
 // golden is the path of a file with sample pods and their validation errors. The tests of internal/manifest read this file,
 // because they cannot import Kubernetes.
-const golden = "../manifest/testdata/oracle.jsonl"
+const golden = "../../internal/manifest/testdata/oracle.jsonl"
 
 var update = flag.Bool("update", false, "regenerate "+golden)
 
