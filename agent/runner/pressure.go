@@ -48,10 +48,11 @@ func (s signal) threshold(space datadir.Space) (threshold, free int64) {
 type shortage struct {
 	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.
 	next time.Time
-	// used is the result of the last measurement, which was at the time at. free is the most that has been free since then.
-	at   time.Time
+	// used has each pod's usage at the time measured. It is nil before the first measurement.
+	used     map[container.PodRef]int64
+	measured time.Time
+	// free is the most that has been free since that measurement.
 	free int64
-	used map[container.PodRef]int64
 }
 
 // relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod. The first
@@ -78,16 +79,17 @@ func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, las
 		used[u.ref] = s.used(r.measure(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
 	}
-	before := *last
 	if threshold, free = s.threshold(r.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
 		*last = shortage{}
 		return
 	}
-	if *last = (shortage{at: time.Now(), free: free, used: used}); before.used == nil {
+	before := *last
+	*last = shortage{used: used, measured: time.Now(), free: free}
+	if before.used == nil {
 		return
 	}
 	last.next = nextMeasurement(begun, storageInterval)
-	if victim, ok := s.victim(pods, threshold, free, before.free-free, last.at.Sub(before.at)); ok {
+	if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
 		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
 			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
 	} else if r.deps.Failed != nil {
@@ -105,11 +107,12 @@ type candidate struct {
 	used, growth int64
 }
 
-// victim chooses the pod to evict. It reports false if no eviction would help. lost is how much the free space has shrunk since the last
-// measurement, which was the time elapsed ago.
+// victim chooses the pod to evict. It reports false if no eviction would help. Between the last two measurements, the time elapsed has
+// passed, and the free space has shrunk by lost.
 //
 // Evictions help if they can end the shortage and free at least half of the threshold. If something else causes most of the loss, they must
-// also make room for lossHorizon of it. The largest pod goes first. Pods of the class Stay count only if the others are not enough.
+// also free as much as it takes during lossHorizon. The largest pod goes first. Pods of the class Stay count only if the others
+// are not enough.
 //
 // If even all pods are not enough, something else has filled the disk. A pod is then evicted only if it is taking the rest: it caused half
 // of the loss, and it uses more than is left.

@@ -116,8 +116,8 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. All agents together then
-// make about 2,000 attempts per second.
+// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. Up to 5,000 agents
+// then make at most about 2,000 attempts per second together.
 const reconnectDelayPerNode = time.Millisecond
 
 // Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates

@@ -48,10 +48,11 @@ func Allocate(path string, n, leave int64) error {
 	if err != nil {
 		return err
 	}
-	if err = unix.ENOSPC; fits(f, n, leave) { // a failed fallocate would keep the blocks that it got
-		err = unix.EINTR
+	if !fits(f, n, leave) { // a failed fallocate would keep the blocks that it got
+		f.Close()
+		return os.NewSyscallError("fallocate "+path, unix.ENOSPC)
 	}
-	for errors.Is(err, unix.EINTR) {
+	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
 		err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, n)
 	}
 	if errors.Is(err, errors.ErrUnsupported) {

@@ -4,7 +4,7 @@
 # newer packages.
 #
 # The machine is m1 of docs/operations.md, before step 1. Docker, ufw and firewalld are installed, but disabled.
-# /root/busybox.tar is the image busybox:1, in the format of "docker save".
+# busybox.tar in the superuser's home is the image busybox:1, in the format of "docker save".
 set -eu
 umask 022
 usage='usage: build.sh DIR ARCH'
@@ -66,7 +66,8 @@ mv root/initrd initrd
 cp root/boot/vmlinuz-* vmlinuz
 
 ssh-keygen -q -t ed25519 -N '' -C guest -f key
-install -D -m 600 key.pub root/root/.ssh/authorized_keys
+home=root$(awk -F : '$3 == 0 { print $6 }' root/etc/passwd) # of the guest's superuser
+install -D -m 600 key.pub "$home/.ssh/authorized_keys"
 echo m1 >root/etc/hostname
 echo '127.0.0.1 localhost m1' >root/etc/hosts
 ln -sf ../run/systemd/resolve/stub-resolv.conf root/etc/resolv.conf
@@ -93,7 +94,7 @@ tar -cf image/layer.tar --numeric-owner -C image/layer .
 printf '{"os":"linux","architecture":"%s","config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
 	"$arch" "$(sha256sum image/layer.tar | cut -d ' ' -f 1)" >image/config.json
 echo '[{"Config":"config.json","RepoTags":["busybox:1"],"Layers":["layer.tar"]}]' >image/manifest.json
-tar -cf root/root/busybox.tar -C image manifest.json config.json layer.tar
+tar -cf "$home/busybox.tar" -C image manifest.json config.json layer.tar
 
 mke2fs -q -t ext4 -E lazy_itable_init=0,lazy_journal_init=0 -d root disk.img 8G # the file is sparse
 cp "$self" built-by
