@@ -42,7 +42,7 @@ const (
 	ErrNotBuilt           Reason = "NOT_BUILT"            // muster does not have this feature
 	ErrNotFound           Reason = "NOT_FOUND"            // the object does not exist
 	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not frozen, so there is nothing to resume
-	ErrNotHeld            Reason = "NOT_HELD"             // the Deployment has no deferred restarts, so there is nothing to resume
+	ErrNotDeferred        Reason = "NOT_DEFERRED"         // the Deployment has no deferred restarts, so there is nothing to resume
 	ErrNotLeader          Reason = "NOT_LEADER"           // the cluster has no leader at the moment
 	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
 	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod

@@ -160,7 +160,7 @@ func podNameSuffix() string {
 // gossipSeeds returns the gossip addresses of up to 16 agents. A restarted coordinator rejoins the gossip through them.
 func gossipSeeds(v *store.View) []string {
 	var out []string
-	for rec := range v.All(store.NodeFacts) {
+	for rec := range v.All(store.NodeInfo) {
 		if a := rec.Value.(*spec.NodeInfo).GossipAddress; a != "" && len(out) < 16 {
 			out = append(out, a)
 		}

@@ -18,15 +18,15 @@ import (
 func (r *run) registerMetrics() error {
 	err := r.meters.Observe(telemetry.Help{
 		"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
-		"muster_restart_guard_held":             "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
+		"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
 		"muster_ca_not_after_timestamp_seconds": "Unix time at which the cluster's CA expires.",
 		"muster_store_size_bytes":               "Space in use in the embedded etcd's database.",
 		"muster_store_quota_bytes":              "Size at which the embedded etcd becomes read-only.",
 	}, func(report telemetry.Report) {
 		report("muster_failover_frozen", telemetry.Bool(r.leader.Frozen() != ""))
 		deployments, pods := r.restarts.Deferred()
-		report("muster_restart_guard_held", float64(deployments), "kind", "deployments")
-		report("muster_restart_guard_held", float64(pods), "kind", "pods")
+		report("muster_restarts_deferred", float64(deployments), "kind", "deployments")
+		report("muster_restarts_deferred", float64(pods), "kind", "pods")
 		report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
 		if r.cfg.Etcd == nil {
 			report("muster_store_size_bytes", float64(r.db.UsedBytes()))

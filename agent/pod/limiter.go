@@ -68,7 +68,7 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 	} else if !c.deferralReported {
 		c.deferralReported = true
 		_, text := deferralReason(w)
-		m.event(spec.EventWarning, ReasonRestartHeld,
+		m.event(spec.EventWarning, ReasonRestartDeferred,
 			fmt.Sprintf("Container %s failed liveness probe, but its restart is deferred: %s", sc.Name, text), sc.Name)
 	}
 	return true
@@ -103,7 +103,7 @@ func deferralReason(w *Desired) (reason, text string) {
 }
 
 // livenessUnknown reports whether some container has had no liveness verdict since the agent restarted. That container may still
-// be waiting for a deferred restart, so the RestartHeld condition must not change yet.
+// be waiting for a deferred restart, so the RestartDeferred condition must not change yet.
 func (m *Machine) livenessUnknown(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {

@@ -23,8 +23,8 @@ func limited(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	return w
 }
 
-func heldCondition(w *world) string {
-	if c := w.plan.Status.Condition(spec.ConditionRestartHeld); c != nil {
+func deferredCondition(w *world) string {
+	if c := w.plan.Status.Condition(spec.ConditionRestartDeferred); c != nil {
 		return string(c.Status) + " " + c.Reason
 	}
 	return ""
@@ -38,8 +38,8 @@ func TestLivenessFailureRestartsImmediatelyIfAllowedOrUnlimited(t *testing.T) {
 		w := limited(t, g, spec.Liveness)
 		w.verdict("web", spec.Liveness, spec.ResultFailure)
 		w.step()
-		if len(w.starts) != 2 || heldCondition(w) != "" || !w.m.Restarts().DeferredSince.IsZero() {
-			t.Errorf("%s: %d starts, condition %q", name, len(w.starts), heldCondition(w))
+		if len(w.starts) != 2 || deferredCondition(w) != "" || !w.m.Restarts().DeferredSince.IsZero() {
+			t.Errorf("%s: %d starts, condition %q", name, len(w.starts), deferredCondition(w))
 		}
 		if r := w.m.Restarts(); r.Last.IsZero() == g.On || g.On && (!r.Last.Equal(w.now) || r.Live) {
 			t.Errorf("%s: restart report %+v", name, r)
@@ -52,9 +52,9 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
-	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.Equal(w.now) || heldCondition(w) != "" || w.hasEvent("RestartHeld") {
+	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.Equal(w.now) || deferredCondition(w) != "" || w.hasEvent("RestartDeferred") {
 		t.Errorf("at first: %d starts, %+v, condition %q; want a deferred restart that is not yet reported",
-			len(w.starts), w.m.Restarts(), heldCondition(w))
+			len(w.starts), w.m.Restarts(), deferredCondition(w))
 	}
 	row := w.plan.Probes[0]
 	if row.Kind != spec.Liveness || !row.Deferred || !row.ReportFirst || w.plan.Probes[1].Deferred || w.plan.Probes[1].ReportFirst {
@@ -65,15 +65,15 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	}
 	w.after(time.Second)
 	wantEvent(t, w,
-		"Warning RestartHeld web Container web failed liveness probe, but its restart is deferred: the coordinator has not allowed it")
-	if heldCondition(w) != "True NotAllowed" {
-		t.Errorf("after a second the condition is %q", heldCondition(w))
+		"Warning RestartDeferred web Container web failed liveness probe, but its restart is deferred: the coordinator has not allowed it")
+	if deferredCondition(w) != "True NotAllowed" {
+		t.Errorf("after a second the condition is %q", deferredCondition(w))
 	}
 	w.w.Limiter.Limiting = true
 	w.after(time.Hour)
-	if n := len(slices.DeleteFunc(slices.Clone(w.events), func(e string) bool { return !strings.Contains(e, "RestartHeld") })); n != 1 ||
-		heldCondition(w) != "True TooManyFail" {
-		t.Errorf("%d events, condition %q", n, heldCondition(w))
+	if n := len(slices.DeleteFunc(slices.Clone(w.events), func(e string) bool { return !strings.Contains(e, "RestartDeferred") })); n != 1 ||
+		deferredCondition(w) != "True TooManyFail" {
+		t.Errorf("%d events, condition %q", n, deferredCondition(w))
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
 	w.step()
@@ -82,8 +82,8 @@ func TestDeferredRestartKeepsProbing(t *testing.T) {
 	}
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
-	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.IsZero() || heldCondition(w) != "False " || w.plan.Probes[0].Deferred {
-		t.Errorf("after a success: %d starts, %+v, condition %q", len(w.starts), w.m.Restarts(), heldCondition(w))
+	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.IsZero() || deferredCondition(w) != "False " || w.plan.Probes[0].Deferred {
+		t.Errorf("after a success: %d starts, %+v, condition %q", len(w.starts), w.m.Restarts(), deferredCondition(w))
 	}
 }
 
@@ -94,8 +94,8 @@ func TestDeferredRestartRunsOnceAllowed(t *testing.T) {
 	w.after(time.Minute)
 	w.w.Limiter.Allowed = true
 	w.step()
-	if len(w.starts) != 2 || heldCondition(w) != "False " || w.m.Restarts().Live {
-		t.Errorf("%d starts, condition %q, %+v", len(w.starts), heldCondition(w), w.m.Restarts())
+	if len(w.starts) != 2 || deferredCondition(w) != "False " || w.m.Restarts().Live {
+		t.Errorf("%d starts, condition %q, %+v", len(w.starts), deferredCondition(w), w.m.Restarts())
 	}
 	at := w.now
 	w.after(time.Second)
@@ -122,7 +122,7 @@ func TestDeferredRestartRunsOnceAllowed(t *testing.T) {
 	}
 }
 
-func TestRestartHeldConditionSurvivesAgentRestart(t *testing.T) {
+func TestRestartDeferredConditionSurvivesAgentRestart(t *testing.T) {
 	w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
@@ -130,13 +130,13 @@ func TestRestartHeldConditionSurvivesAgentRestart(t *testing.T) {
 	w.restart()
 	statuses := w.statuses
 	w.step()
-	if w.statuses != statuses || heldCondition(w) != "True TooManyFail" {
-		t.Errorf("%d changes of the status, condition %q", w.statuses-statuses, heldCondition(w))
+	if w.statuses != statuses || deferredCondition(w) != "True TooManyFail" {
+		t.Errorf("%d changes of the status, condition %q", w.statuses-statuses, deferredCondition(w))
 	}
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
-	if heldCondition(w) != "False " {
-		t.Errorf("after a success the condition is %q", heldCondition(w))
+	if deferredCondition(w) != "False " {
+		t.Errorf("after a success the condition is %q", deferredCondition(w))
 	}
 }
 
@@ -208,7 +208,7 @@ func TestInactiveLimiterChangesNothing(t *testing.T) {
 		for _, w := range worlds[1:] {
 			if !slices.Equal(w.actions, worlds[0].actions) || !slices.Equal(w.events, worlds[0].events) || w.triggers != worlds[0].triggers ||
 				!slices.EqualFunc(w.starts, worlds[0].starts, time.Time.Equal) || w.statuses != worlds[0].statuses {
-				t.Fatalf("%v\nwithout a word of a guard %v", w.actions, worlds[0].actions)
+				t.Fatalf("%v\nwithout the limiter %v", w.actions, worlds[0].actions)
 			}
 		}
 	})

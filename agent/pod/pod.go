@@ -82,8 +82,8 @@ const (
 	ReasonStartError = "StartError"
 	// ReasonEvicted means that the node has terminated the pod.
 	ReasonEvicted = "Evicted"
-	// ReasonRestartHeld is the event reason for a deferred restart.
-	ReasonRestartHeld = "RestartHeld"
+	// ReasonRestartDeferred is the event reason for a deferred restart.
+	ReasonRestartDeferred = "RestartDeferred"
 	// ReasonNodeShutdown means that the pod is not ready because its node shuts down.
 	ReasonNodeShutdown = "NodeShutdown"
 	// ReasonTerminated means that a shutdown of the node has ended a pod with restartPolicy Never. The kubelet uses the same reason.

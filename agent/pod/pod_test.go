@@ -653,7 +653,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	known := w.s.Known
 	w.s.Known = false
 	if w.step(); !reflect.DeepEqual(before, w.plan.Status) {
-		t.Errorf("before facts came:\n%+v\nwas\n%+v", w.plan.Status, before)
+		t.Errorf("before any observation:\n%+v\nwas\n%+v", w.plan.Status, before)
 	}
 	w.s.Known = known
 	if w.after(time.Hour); !reflect.DeepEqual(before, w.plan.Status) || w.plan.StatusChanged || len(w.actions) != actions {

@@ -214,9 +214,9 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	}
 	if m.any(func(c *container) bool { return c.deferralReported }) {
 		reason, text := deferralReason(w)
-		set(spec.ConditionRestartHeld, spec.ConditionTrue, reason, text)
-	} else if m.status.Condition(spec.ConditionRestartHeld) != nil && !m.livenessUnknown(w) {
-		set(spec.ConditionRestartHeld, spec.ConditionFalse, "", "")
+		set(spec.ConditionRestartDeferred, spec.ConditionTrue, reason, text)
+	} else if m.status.Condition(spec.ConditionRestartDeferred) != nil && !m.livenessUnknown(w) {
+		set(spec.ConditionRestartDeferred, spec.ConditionFalse, "", "")
 	}
 	for _, c := range m.status.Conditions { // keep the conditions that were not set above
 		if st.Condition(c.Type) == nil {

@@ -13,12 +13,12 @@ import (
 )
 
 // restartReports returns the restart reports that the coordinator has received in session n, counted from 0.
-func (w *world) restartReports(n int) (reports []*agentv1.RestartWord) {
+func (w *world) restartReports(n int) (reports []*agentv1.RestartReport) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.links[n]
 	for _, m := range l.got {
-		reports = append(reports, m.GetRestarts().GetWords()...)
+		reports = append(reports, m.GetRestarts().GetReports()...)
 	}
 	return reports
 }
@@ -28,12 +28,12 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 	withSession(t, func(w *world) { w.allReports = []spec.RestartReport{deferred} }, func(w *world) {
 		l := w.links[0]
 		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 ||
-			!got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
+			!got[0].GetDeferred() || got[0].GetRestartedAgo() != nil {
 			t.Fatalf("at the start: %v, want the reports of all pods", got)
 		}
-		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{
-			RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
-				{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
+		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartPermits{
+			RestartPermits: &agentv1.RestartPermits{Pods: []*agentv1.RestartPermit{
+				{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
 			}},
 		}})
 		synctest.Wait()
@@ -50,8 +50,8 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		if w.disconnects != 0 {
 			t.Error("disconnected while the session is open")
 		}
-		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{
-			RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
+		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartPermits{
+			RestartPermits: &agentv1.RestartPermits{Pods: []*agentv1.RestartPermit{
 				{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)},
 			}},
 		}})
@@ -72,7 +72,7 @@ func TestAssignmentCarriesLimitRestarts(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		pod := &musterv1.Pod{Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "a", Uid: "u1"}, Spec: &musterv1.PodSpec{}}
 		w.assign(w.links[0], &agentv1.Assignments{Assignments: []*agentv1.Assignment{
-			{Pod: pod, Epoch: 1, Class: musterv1.FailoverClass_FAILOVER_CLASS_FAST, Guarded: true},
+			{Pod: pod, Epoch: 1, Class: musterv1.FailoverClass_FAILOVER_CLASS_FAST, LimitRestarts: true},
 		}})
 		if last := w.assigned[len(w.assigned)-1]; len(last.Assigned) != 1 || !last.Assigned[0].LimitRestarts {
 			t.Errorf("assigned %+v", last)

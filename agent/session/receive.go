@@ -66,8 +66,8 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 				o.deps.Pods.Configure(configs)
 				configs = runner.ConfigUpdate{}
 			}
-		case *agentv1.ConnectResponse_RestartGuards:
-			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
+		case *agentv1.ConnectResponse_RestartPermits:
+			permits, err := wire.RestartPermitsFromProto(m.RestartPermits)
 			if err != nil {
 				return fmt.Errorf("restart permits: %w", err)
 			}
@@ -82,7 +82,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 	}
 }
 
-func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
+func podRefs(pbs []*agentv1.PodRef) []container.PodRef {
 	out := make([]container.PodRef, len(pbs))
 	for i, pb := range pbs {
 		out[i] = container.PodRef{UID: pb.GetUid(), Epoch: pb.GetEpoch()}
@@ -114,7 +114,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 		}
 		set.Assigned = append(set.Assigned, runner.Assignment{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
-			LimitRestarts: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
+			LimitRestarts: a.GetLimitRestarts(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 			Restored: a.GetRestored(),
 		})
 		handle := a.GetFirstProbeHandle()

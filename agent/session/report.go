@@ -103,7 +103,7 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 func (o *connection) reportNodeInfo(ctx context.Context) error {
 	for wake.Wait(ctx, o.cfg.NodeInfoChanged) {
 		info := o.cfg.NodeInfo()
-		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&info)}}); err != nil {
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Info{Info: wire.NodeInfoToProto(&info)}}); err != nil {
 			return err
 		}
 	}

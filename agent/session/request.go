@@ -48,8 +48,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		err = o.deps.Pods.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, chunkWriter(w.data))
 	case *agentv1.Ask_Results:
 		err = w.results(o.probeHistory(q.Results))
-	case *agentv1.Ask_Evidence:
-		err = o.sendHistory(ctx, w, q.Evidence)
+	case *agentv1.Ask_History:
+		err = o.sendHistory(ctx, w, q.History)
 	case *agentv1.Ask_Follow:
 		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
 	default:
@@ -90,7 +90,7 @@ func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttemp
 const historyAttempts = 8
 
 // sendHistory sends the past terminations and recent probe attempts of a pod's containers, one message per container.
-func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.EvidenceAsk) error {
+func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.HistoryAsk) error {
 	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agen
 			}
 		}
 		pb := wire.ContainerHistoryToProto(&all[i])
-		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: pb}}); err != nil {
+		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_History{History: pb}}); err != nil {
 			return err
 		}
 	}

@@ -259,8 +259,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	info, self := s.cfg.NodeInfo(), s.cfg.Incarnation
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
-		Node: s.cfg.Node, Session: number, Instance: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
-		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&info), Generation: s.generation, SaysHoldings: true,
+		Node: s.cfg.Node, Session: number, DataDirId: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
+		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation, SaysHoldings: true,
 	}
 	o := &connection{
 		Session: s, number: number, client: client, stream: stream, cancel: cancel,
@@ -285,12 +285,12 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		s.deps.Log.Warn("the coordinator is too old for images and places no pods with an image here: upgrade it")
 	}
 	s.setStandby(nil)
-	if welcome.GetAskHoldings() {
+	if welcome.GetAskLocalPods() {
 		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
 		// the old coordinator is gone. An earlier list could include a pod that the old coordinator then moved to another node. That
 		// pod would run twice (docs/decisions/0029).
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
-		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
+		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_LocalPods{LocalPods: pods}}); err != nil {
 			return false, recvError(stream, err)
 		}
 	}
@@ -298,15 +298,15 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		return false, ctx.Err()
 	}
 	s.setUp(true, nil)
-	s.deps.Log.Info("session opened", "session", number, "coordinator", welcome.GetOwner())
+	s.deps.Log.Info("session opened", "session", number, "coordinator", welcome.GetGrantor())
 	defer s.deps.Pods.Disconnected()
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
-func localPodsToProto(all []spec.LocalPod) *agentv1.Holdings {
-	pb := &agentv1.Holdings{}
+func localPodsToProto(all []spec.LocalPod) *agentv1.LocalPods {
+	pb := &agentv1.LocalPods{}
 	for _, h := range all {
-		pb.All = append(pb.All, &agentv1.Holding{Uid: h.UID, Epoch: h.Epoch, Live: h.Live, Final: h.Final})
+		pb.Pods = append(pb.Pods, &agentv1.LocalPod{Uid: h.UID, Epoch: h.Epoch, Live: h.Live, Final: h.Final})
 	}
 	return pb
 }
@@ -444,7 +444,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 		defer tick.Stop()
 		for n := uint64(1); ; n++ {
 			m := &agentv1.RenewRequest{
-				Session: o.number, Number: n, Held: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
+				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
 			// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
 			// session's main stream sends them instead.

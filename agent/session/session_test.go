@@ -353,7 +353,7 @@ func (l *link) send(m *agentv1.ConnectResponse) { _ = l.stream.Send(m) } // late
 
 func (l *link) welcome() {
 	l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: &agentv1.Welcome{
-		Owner: "me", ClusterId: "c1", Generation: 4, RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second),
+		Grantor: "me", ClusterId: "c1", Generation: 4, RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second),
 		GossipKey: []byte("key"), GossipSeeds: []string{"192.0.2.2:7946"},
 	}}})
 }
@@ -489,8 +489,8 @@ func liveness(p *spec.Pod) spec.ProbeID {
 func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		l := w.link(1)
-		if h := l.hello; h.GetNode() != "node-1" || h.GetInstance() != "i" || h.GetBootId() != "b" || h.GetSession() != 1 ||
-			h.GetVersion() != "1.2.3" || h.GetFacts().GetAddress() != "192.0.2.1" || h.GetGeneration() != 0 {
+		if h := l.hello; h.GetNode() != "node-1" || h.GetDataDirId() != "i" || h.GetBootId() != "b" || h.GetSession() != 1 ||
+			h.GetVersion() != "1.2.3" || h.GetInfo().GetAddress() != "192.0.2.1" || h.GetGeneration() != 0 {
 			t.Errorf("hello: %v", h)
 		}
 		if up, err := w.s.Up(); !up || err != nil {
@@ -526,7 +526,7 @@ func TestARenewalGoesOutEveryInterval(t *testing.T) {
 			}
 		}
 		for i, r := range w.renewals {
-			if r.GetNumber() != uint64(i+1) || r.GetSession() != 1 || r.GetLongest().AsDuration() != 7*time.Second || i > 1 && !r.GetHeld() {
+			if r.GetNumber() != uint64(i+1) || r.GetSession() != 1 || r.GetLongest().AsDuration() != 7*time.Second || i > 1 && !r.GetSynced() {
 				t.Errorf("renewal %d: %v", i+1, r)
 			}
 		}
@@ -547,7 +547,7 @@ func TestPartialFullSyncIsNotApplied(t *testing.T) {
 	}, func(w *world) {
 		time.Sleep(2 * renewEvery)
 		l := w.link(1)
-		if r := w.renewals[len(w.renewals)-1]; r.GetHeld() || len(w.assigned) != 0 || len(w.received(l)) != 0 {
+		if r := w.renewals[len(w.renewals)-1]; r.GetSynced() || len(w.assigned) != 0 || len(w.received(l)) != 0 {
 			t.Errorf("a partial full sync was applied: %v, assigned %v", r, w.assigned)
 		}
 		n := len(w.renewals)
@@ -556,7 +556,7 @@ func TestPartialFullSyncIsNotApplied(t *testing.T) {
 			w.assigned[0].Assigned[1].Epoch != 6 || w.assigned[0].Assigned[1].Pod.Name != "b" {
 			t.Errorf("assigned %+v", w.assigned)
 		}
-		if len(w.renewals) != n+1 || !w.renewals[n].GetHeld() {
+		if len(w.renewals) != n+1 || !w.renewals[n].GetSynced() {
 			t.Error("no renewal immediately after the full sync")
 		}
 	})
@@ -756,7 +756,7 @@ func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
 			time.Sleep(time.Second)
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			reported := slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetFacts().GetAddress() == "192.0.2.1" })
+			reported := slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetInfo().GetAddress() == "192.0.2.1" })
 			if reported != takes {
 				t.Errorf("reported %v; the coordinator accepts node info: %v", reported, takes)
 			}
@@ -1042,7 +1042,7 @@ func TestRemovedAssignmentFreesProbeHandles(t *testing.T) {
 			&agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
 			t.Fatal(err)
 		}
-		if err := o.gather(&set, &agentv1.Assignments{Removed: []*agentv1.HeldKey{{Uid: "u-a", Epoch: i}}}); err != nil {
+		if err := o.gather(&set, &agentv1.Assignments{Removed: []*agentv1.PodRef{{Uid: "u-a", Epoch: i}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -1081,7 +1081,7 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 			t.Errorf("batches of %v, events %v", sizes, reasons)
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_StatusAck{StatusAck: &agentv1.StatusAck{
-			Committed: []*agentv1.HeldKey{{Uid: "u1", Epoch: 3}}, NotYours: []*agentv1.HeldKey{{Uid: "u2", Epoch: 4}},
+			Committed: []*agentv1.PodRef{{Uid: "u1", Epoch: 3}}, NotYours: []*agentv1.PodRef{{Uid: "u2", Epoch: 4}},
 		}}})
 		synctest.Wait()
 		if !slices.Equal(w.committed, []container.PodRef{{UID: "u1", Epoch: 3}}) ||
@@ -1142,13 +1142,13 @@ func TestResponsesAreSentInChunks(t *testing.T) {
 		negative.GetAsk().Question = &agentv1.Ask_Results{Results: &agentv1.ResultsAsk{Uid: p.UID, Limit: -5}}
 		l.send(negative)
 		kept := ask(7)
-		kept.GetAsk().Question = &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: "u1"}}
+		kept.GetAsk().Question = &agentv1.Ask_History{History: &agentv1.HistoryAsk{Uid: "u1"}}
 		l.send(kept)
 		synctest.Wait()
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if a := w.answers[7]; len(a) != 2 || a[0].GetEvidence().GetContainer() != "c" || string(a[0].GetEvidence().GetLog()) != "panic" ||
-			a[0].GetEvidence().GetBackoff().AsDuration() != 10*time.Second || a[1].GetEvidence().GetContainer() != "d" {
+		if a := w.answers[7]; len(a) != 2 || a[0].GetHistory().GetContainer() != "c" || string(a[0].GetHistory().GetLog()) != "panic" ||
+			a[0].GetHistory().GetBackoff().AsDuration() != 10*time.Second || a[1].GetHistory().GetContainer() != "d" {
 			t.Errorf("container histories: %v", a)
 		}
 		if a := w.answers[1]; len(a) != 2 || len(a[0].GetData()) != chunkBytes || len(a[1].GetData()) != 1 {
@@ -1299,14 +1299,14 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 
 func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 	for _, ask := range []bool{true, false} {
-		var messages *agentv1.Holdings
+		var messages *agentv1.LocalPods
 		withSession(t, func(w *world) {
 			w.holds = []spec.LocalPod{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
 			w.opening = func(l *link) error {
 				if !l.hello.GetSaysHoldings() {
 					return errors.New("hello does not set SaysHoldings")
 				}
-				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), AskHoldings: ask}
+				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), AskLocalPods: ask}
 				if err := l.stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 					return err
 				}
@@ -1315,7 +1315,7 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					messages = m.GetHoldings()
+					messages = m.GetLocalPods()
 				}
 				l.assign(&agentv1.Assignments{Full: true})
 				return nil
@@ -1323,14 +1323,14 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 		}, func(w *world) {
 			time.Sleep(2 * renewEvery)
 			l := w.link(1)
-			if got := len(messages.GetAll()); ask &&
-				(got != 2 || messages.GetAll()[0].GetEpoch() != 5 || !messages.GetAll()[0].GetLive() || !messages.GetAll()[1].GetFinal()) {
+			if got := len(messages.GetPods()); ask &&
+				(got != 2 || messages.GetPods()[0].GetEpoch() != 5 || !messages.GetPods()[0].GetLive() || !messages.GetPods()[1].GetFinal()) {
 				t.Errorf("got %v", messages)
 			}
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			for _, m := range l.got {
-				if m.GetHoldings() != nil {
+				if m.GetLocalPods() != nil {
 					t.Error("the local pods were sent twice or without a request")
 				}
 			}

@@ -873,7 +873,7 @@ func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
+	w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
 	got, err := w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"})
 	if err != nil || got.GetNode().GetMeta().GetLabels()["os"] != "linux" {
 		t.Fatalf("%v, %v", got, err)
@@ -975,8 +975,8 @@ func TestChangingRunningPodToFencedWarns(t *testing.T) {
 		t.Errorf("%v, %v", u, err)
 	}
 	w.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: spec.VerdictLost})
-	s, err := w.pods.GetPodStory(t.Context(), &musterv1.GetPodStoryRequest{Name: "a"})
-	if err != nil || !slices.ContainsFunc(s.GetStory().GetSteps(), func(st *musterv1.StoryStep) bool {
+	s, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
+	if err != nil || !slices.ContainsFunc(s.GetDiagnosis().GetSteps(), func(st *musterv1.DiagnosisStep) bool {
 		return strings.Contains(st.GetText(), "muster move a --accept-risk")
 	}) {
 		t.Errorf("diagnosis on a lost node: %v, %v", s, err)
@@ -986,14 +986,14 @@ func TestChangingRunningPodToFencedWarns(t *testing.T) {
 func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 	w := serve(t)
 	w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1", UID: "u"}})
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Address: "192.0.2.1"})
+	w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{Address: "192.0.2.1"})
 	a := w.create("a")
 	w.onConnected = func() { w.bind(a, "n1") }
 	_, err := w.nodes.DeleteNode(t.Context(), &musterv1.DeleteNodeRequest{Name: "n1"})
 	w.onConnected = nil
 	wantStatus(t, "deletion during a binding", err, codes.FailedPrecondition, "NODE_IN_USE")
 	got, err := w.nodes.GetNode(t.Context(), &musterv1.GetNodeRequest{Name: "n1"})
-	if err != nil || got.GetNode().GetMeta().GetUid() != "u" || got.GetNode().GetFacts().GetAddress() != "192.0.2.1" {
+	if err != nil || got.GetNode().GetMeta().GetUid() != "u" || got.GetNode().GetInfo().GetAddress() != "192.0.2.1" {
 		t.Errorf("got %v, %v; want the restored node", got, err)
 	}
 	if revoked(w, "n1") {
@@ -1106,7 +1106,7 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	w.put(store.Key{Family: store.Leader, Name: "leader"}, &spec.Leadership{Owner: "me"})
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{})
+	w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{})
 	w.create("a")
 	w.frozen = "too many"
 	w.probes.Declare("u", spec.ObjectName{Name: "a"}, "n1", 1, []spec.ProbeState{
@@ -1136,7 +1136,7 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "d"}, &spec.Deployment{
 		Meta: spec.Meta{Namespace: "default", Name: "d", UID: "d1"},
 	})
-	wantStatus(t, "resume without deferred restarts", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_HELD")
+	wantStatus(t, "resume without deferred restarts", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_DEFERRED")
 	w.deferredUID = "d1"
 	if err := resume("deployment/d", "default"); err != nil || w.deferredUID != "" {
 		t.Errorf("resume of deferred restarts: %v", err)

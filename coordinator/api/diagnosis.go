@@ -23,8 +23,8 @@ import (
 // coordinator's data.
 const historyTimeout = 5 * time.Second
 
-// GetPodStory explains how a pod reached its current state, for "muster why".
-func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryRequest) (*musterv1.GetPodStoryResponse, error) {
+// GetPodDiagnosis explains how a pod reached its current state, for "muster why".
+func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDiagnosisRequest) (*musterv1.GetPodDiagnosisResponse, error) {
 	p, v, err := s.lookupPod(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		f.FromAgent = f.AgentError == ""
 	}
 	result := diagnosis.Diagnose(f)
-	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&result)}, nil
+	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
 }
 
 // movesOf returns a pod's failovers, oldest first.
@@ -76,7 +76,7 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 func (s *podService) fetchHistories(
 	ctx context.Context, p *fleet.Pod, container string,
 ) (all []spec.ContainerHistory, unavailable string, err error) {
-	ask := &agentv1.Ask{Question: &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: p.UID, Container: container}}}
+	ask := &agentv1.Ask{Question: &agentv1.Ask_History{History: &agentv1.HistoryAsk{Uid: p.UID, Container: container}}}
 	actx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
 	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
@@ -86,10 +86,10 @@ func (s *podService) fetchHistories(
 			}
 			return fromAgentError(e)
 		}
-		if a.GetEvidence() == nil {
+		if a.GetHistory() == nil {
 			return nil
 		}
-		e, err := wire.ContainerHistoryFromProto(a.GetEvidence())
+		e, err := wire.ContainerHistoryFromProto(a.GetHistory())
 		if err != nil {
 			return fmt.Errorf("container history from node %s: %w", p.Node(), err)
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func historyAnswer(e *agentv1.ContainerEvidence) *agentv1.AnswerRequest {
-	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: e}}
+func historyAnswer(e *agentv1.ContainerHistory) *agentv1.AnswerRequest {
+	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_History{History: e}}
 }
 
 func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
@@ -27,30 +27,30 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	ctx := t.Context()
 	w.explain = "0/0 nodes fit"
 	a := w.create("a")
-	tell := func() *musterv1.PodStory {
+	tell := func() *musterv1.PodDiagnosis {
 		t.Helper()
-		r, err := w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "a"})
+		r, err := w.pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Name: "a"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return r.GetStory()
+		return r.GetDiagnosis()
 	}
-	if s := tell(); s.GetKind() != musterv1.StoryKind_STORY_KIND_PENDING ||
+	if s := tell(); s.GetKind() != musterv1.DiagnosisKind_DIAGNOSIS_KIND_PENDING ||
 		!strings.Contains(s.GetSummary(), "0/0 nodes fit") || w.asked != nil {
 		t.Errorf("unbound: diagnosis %v, agent request %v", s, w.asked)
 	}
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	end := &agentv1.InstanceEnd{Attempt: 0, Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
+	end := &agentv1.TerminationRecord{Attempt: 0, Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
 	w.answers = []*agentv1.AnswerRequest{
-		historyAnswer(&agentv1.ContainerEvidence{Container: "c", Ends: []*agentv1.InstanceEnd{end}, Log: []byte("bye")}),
+		historyAnswer(&agentv1.ContainerHistory{Container: "c", Terminations: []*agentv1.TerminationRecord{end}, Log: []byte("bye")}),
 	}
 	s := tell()
-	if s.GetKind() != musterv1.StoryKind_STORY_KIND_CRASHED || !s.GetFromAgent() || len(s.GetNotes()) != 0 ||
-		w.asked.GetEvidence().GetUid() != a.GetMeta().GetUid() {
+	if s.GetKind() != musterv1.DiagnosisKind_DIAGNOSIS_KIND_CRASHED || !s.GetFromAgent() || len(s.GetNotes()) != 0 ||
+		w.asked.GetHistory().GetUid() != a.GetMeta().GetUid() {
 		t.Errorf("diagnosis %v, agent request %v", s, w.asked)
 	}
-	if !slices.ContainsFunc(s.GetSteps(), func(st *musterv1.StoryStep) bool { return st.GetTerminated().GetExitCode() == 3 }) {
+	if !slices.ContainsFunc(s.GetSteps(), func(st *musterv1.DiagnosisStep) bool { return st.GetTerminated().GetExitCode() == 3 }) {
 		t.Errorf("the diagnosis lacks the termination: %v", s)
 	}
 
@@ -63,17 +63,17 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 			t.Errorf("%s: %v", why, s)
 		}
 	}
-	many := &agentv1.ContainerEvidence{Container: "c"}
+	many := &agentv1.ContainerHistory{Container: "c"}
 	for range spec.MaxTerminationRecords + 1 {
-		many.Ends = append(many.Ends, end)
+		many.Terminations = append(many.Terminations, end)
 	}
 	w.answers = []*agentv1.AnswerRequest{historyAnswer(many)}
 	if s := tell(); s.GetFromAgent() {
 		t.Errorf("too many termination records were accepted: %v", s)
 	}
-	_, err := w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "a", Container: "nope"})
+	_, err := w.pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Name: "a", Container: "nope"})
 	wantStatus(t, "no such container", err, codes.InvalidArgument, "INVALID")
-	_, err = w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "b"})
+	_, err = w.pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Name: "b"})
 	wantStatus(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
 }
 
@@ -97,16 +97,16 @@ func TestDiagnosisShowsTheChangesThatTheAgentCannotShow(t *testing.T) {
 	w := serve(t)
 	w.moved()
 	diagnose := func() (changes, notes []string) {
-		r, err := w.pods.GetPodStory(t.Context(), &musterv1.GetPodStoryRequest{Name: "a"})
+		r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, step := range r.GetStory().GetSteps() {
-			if step.GetKind() == musterv1.StoryStepKind_STORY_STEP_KIND_VERDICT {
+		for _, step := range r.GetDiagnosis().GetSteps() {
+			if step.GetKind() == musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_VERDICT {
 				changes = append(changes, step.GetText())
 			}
 		}
-		return changes, r.GetStory().GetNotes()
+		return changes, r.GetDiagnosis().GetNotes()
 	}
 	want := []string{
 		"liveness verdict on node n1: failure; probe failed: no database (took 0s)",

@@ -79,7 +79,7 @@ var errorTable = []struct {
 	{ErrDeleting, codes.FailedPrecondition, "DELETING"},
 	{ErrNodeInUse, codes.FailedPrecondition, "NODE_IN_USE"},
 	{ErrNotFrozen, codes.FailedPrecondition, "NOT_FROZEN"},
-	{ErrNotDeferred, codes.FailedPrecondition, "NOT_HELD"},
+	{ErrNotDeferred, codes.FailedPrecondition, "NOT_DEFERRED"},
 	{ErrWatchTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
 	{ErrNodeUnreachable, codes.Unavailable, "NODE_UNREACHABLE"},
 	{leader.ErrSecondInstanceRisk, codes.FailedPrecondition, "SECOND_INSTANCE_RISK"},

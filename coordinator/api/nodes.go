@@ -31,7 +31,7 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
 	}
 	if n.Info != nil {
-		pb.Facts = wire.NodeInfoToProto(n.Info)
+		pb.Info = wire.NodeInfoToProto(n.Info)
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
@@ -206,7 +206,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		If:   []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: name}, Revision: n.LeaseRevision}},
 		Then: []store.Write{revocation},
 	}
-	for _, f := range []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeNetworks} {
+	for _, f := range []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
 		t.Then = append(t.Then, store.Write{Key: store.Key{Family: f, Name: name}})
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
@@ -275,7 +275,7 @@ func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) 
 		put(store.Nodes, n.User)
 	}
 	if n.Info != nil {
-		put(store.NodeFacts, n.Info)
+		put(store.NodeInfo, n.Info)
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if err == nil {

@@ -38,7 +38,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 // proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not ready on some nodes.
 func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	v, count, example := a.deps.Cache.View(), 0, ""
-	for rec := range v.All(store.NodeFacts) {
+	for rec := range v.All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ServiceProxy; why != spec.ServiceProxyReady {
 			this := rec.Key.Name + ": " + cmp.Or(why, "its agent needs an upgrade")
 			count, example = count+1, min(cmp.Or(example, this), this)
@@ -49,7 +49,7 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	}
 	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
 		"there the name resolves to the pods, and clients have to dial the targetPort"
-	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
+	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)}}
 }
 
 // UpgradeServices adds defaults and cluster IPs to Services that were stored by a muster version without cluster IPs.

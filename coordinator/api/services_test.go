@@ -108,8 +108,8 @@ func TestOldServicesGetAnAddressAndOldAgentsCauseAWarning(t *testing.T) {
 		old := &spec.Service{Meta: spec.Meta{Namespace: "default", Name: name}, Spec: spec.ServiceSpec{ClusterIP: ip}}
 		w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, old)
 	}
-	w.put(store.Key{Family: store.NodeFacts, Name: "old"}, &spec.NodeInfo{})
-	w.put(store.Key{Family: store.NodeFacts, Name: "new"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
+	w.put(store.Key{Family: store.NodeInfo, Name: "old"}, &spec.NodeInfo{})
+	w.put(store.Key{Family: store.NodeInfo, Name: "new"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
 	s := w.restartWith("10.96.0.0/24")
 	s.UpgradeServices(t.Context())
 	for name, want := range map[string]string{"plain": "10.96.0.", "headless": "None"} {
@@ -145,7 +145,7 @@ func TestNodePortsAvoidThePortsThatNodesUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	port := first.GetService().GetSpec().GetPorts()[0].GetNodePort()
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{ReservedPorts: spec.ReservedPorts{Muster: []int32{port}}})
+	w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{ReservedPorts: spec.ReservedPorts{Muster: []int32{port}}})
 	if _, err := applyService(t, s, "web", "LoadBalancer", "", port); err != nil {
 		t.Errorf("a Service that has the port already can't be changed: %v", err)
 	}

@@ -103,7 +103,7 @@ func TestPodUsageSumsRunningContainers(t *testing.T) {
 func TestNodeUsageHasMachineAgentAndSupervisors(t *testing.T) {
 	w := serve(t)
 	for _, name := range []string{"n1", "n2"} {
-		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{
+		w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{
 			Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30},
 		})
 	}

@@ -70,14 +70,14 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
-			_, a.Guarded = d.deps.Restarts.Permit(v, p)
+			_, a.LimitRestarts = d.deps.Restarts.Permit(v, p)
 		}
 		set = append(set, a)
 	}
-	var removed []*agentv1.HeldKey
+	var removed []*agentv1.PodRef
 	for uid, was := range s.sent {
 		if !now[uid] {
-			removed = append(removed, &agentv1.HeldKey{Uid: uid, Epoch: was.epoch})
+			removed = append(removed, &agentv1.PodRef{Uid: uid, Epoch: was.epoch})
 			delete(s.sent, uid)
 			s.mu.Lock()
 			s.handles.undeclare(uid, was.epoch)
@@ -93,7 +93,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
 	})
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
-	err := sendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.HeldKey, more bool) error {
+	err := sendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
 		m := &agentv1.Assignments{
 			Revision: v.Revision(), Full: full, Assignments: chunk, Removed: removed, More: more, SpareOthers: spare, RetainData: retain,
 		}

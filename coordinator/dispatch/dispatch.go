@@ -192,7 +192,7 @@ func (d *Dispatch) index(v *store.View) {
 		pod := rec.Value.(*spec.Pod)
 		d.names[pod.UID], d.uids[pod.Key()] = pod.Key(), pod.UID
 	}
-	for rec := range v.All(store.NodeFacts) {
+	for rec := range v.All(store.NodeInfo) {
 		d.routeChangedLocked(rec.Key.Name, rec)
 	}
 	for rec := range v.All(store.Bindings) {
@@ -354,8 +354,8 @@ func (d *Dispatch) apply(changes store.Changes) {
 			for _, s := range d.sessions {
 				s.wake() // each session checks whether its pods use the object
 			}
-		case store.NodeNetworks, store.NodeFacts:
-			if c.Key.Family == store.NodeFacts && !d.routeChangedLocked(c.Key.Name, c.Record) {
+		case store.NodeNetworks, store.NodeInfo:
+			if c.Key.Family == store.NodeInfo && !d.routeChangedLocked(c.Key.Name, c.Record) {
 				continue
 			}
 			for _, s := range d.sessions {

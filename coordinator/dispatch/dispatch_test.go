@@ -172,7 +172,7 @@ func (w *world) connect(number int64) *agent {
 	}
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
-		Node: "node-1", Instance: "i", BootId: "b", Session: number, Version: "0.1.0", Facts: &musterv1.NodeFacts{Address: "127.0.0.1"},
+		Node: "node-1", DataDirId: "i", BootId: "b", Session: number, Version: "0.1.0", Info: &musterv1.NodeInfo{Address: "127.0.0.1"},
 	}}})
 	return a
 }
@@ -221,7 +221,7 @@ func (a *agent) full() *agentv1.Assignments {
 func (a *agent) report(h *spec.ReportedStatus) *agentv1.StatusAck {
 	a.w.t.Helper()
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
-		Statuses: []*musterv1.HeldStatus{wire.ReportedStatusToProto(h)},
+		Statuses: []*musterv1.ReportedStatus{wire.ReportedStatusToProto(h)},
 	}}})
 	for {
 		if m := a.recv(); m.GetStatusAck() != nil {
@@ -241,9 +241,9 @@ func TestASessionBeginsWithEverythingThatIsBoundToItsNode(t *testing.T) {
 	if a := set.GetAssignments()[0]; a.GetEpoch() != epoch || a.GetPod().GetMeta().GetName() != "web" || a.GetFirstProbeHandle() == 0 {
 		t.Errorf("assignment %v, want web under epoch %d", a, epoch)
 	}
-	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeFacts, Name: "node-1"}); err != nil ||
+	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeInfo, Name: "node-1"}); err != nil ||
 		rec.Value.(*spec.NodeInfo).Address != "127.0.0.1" {
-		t.Errorf("facts %v, %v", rec, err)
+		t.Errorf("info %v, %v", rec, err)
 	}
 	if got := <-w.delivered; got != epoch {
 		t.Errorf("delivered %d, want %d", got, epoch)
@@ -276,16 +276,16 @@ func TestChangedNodeInfoIsStored(t *testing.T) {
 	}
 	a.full()
 	a.send(&agentv1.ConnectRequest{
-		Message: &agentv1.ConnectRequest_Facts{Facts: &musterv1.NodeFacts{Address: "127.0.0.1", CannotStart: "no space left"}},
+		Message: &agentv1.ConnectRequest_Info{Info: &musterv1.NodeInfo{Address: "127.0.0.1", CannotStart: "no space left"}},
 	})
-	key := store.Key{Family: store.NodeFacts, Name: "node-1"}
+	key := store.Key{Family: store.NodeInfo, Name: "node-1"}
 	for range 500 {
 		if rec := w.cache.View().Lookup(key); rec != nil && rec.Value.(*spec.NodeInfo).CannotStart == "no space left" {
 			return
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	t.Errorf("facts %+v", w.cache.View().Lookup(key))
+	t.Errorf("info %+v", w.cache.View().Lookup(key))
 }
 
 func TestLargeFullSyncIsSplitIntoChunks(t *testing.T) {
@@ -462,13 +462,13 @@ func TestRenewalsAreAcknowledgedInTheirSessionOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := renew.Send(&agentv1.RenewRequest{Session: 1, Number: 1, Held: true}); err != nil {
+	if err := renew.Send(&agentv1.RenewRequest{Session: 1, Number: 1, Synced: true}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := renew.Recv(); err != nil || m.GetNumber() != 1 || m.GetTtl().AsDuration() != 5*time.Second {
 		t.Fatalf("answer %v, %v; want 1 for 5 s", m, err)
 	}
-	if err := renew.Send(&agentv1.RenewRequest{Session: 2, Number: 2, Held: true}); err != nil {
+	if err := renew.Send(&agentv1.RenewRequest{Session: 2, Number: 2, Synced: true}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := renew.Recv(); err == nil {
@@ -491,7 +491,7 @@ func TestARenewalIsAcknowledgedOnlyOnceTheLeaseHasTakenIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := renew.Send(&agentv1.RenewRequest{Session: 1, Number: 1, Held: true}); err != nil {
+	if err := renew.Send(&agentv1.RenewRequest{Session: 1, Number: 1, Synced: true}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := renew.Recv(); err == nil {
@@ -708,7 +708,7 @@ func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	status := spec.PodStatus{Phase: spec.PhaseRunning}
 	large := status
 	large.Message = "too large"
-	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
+	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{Statuses: []*musterv1.ReportedStatus{
 		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-big", Epoch: big, Status: large}),
 		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-small", Epoch: small, Status: status}),
 	}}}})
@@ -772,7 +772,7 @@ func TestPreviousNodeCannotDisplaceQueuedStatus(t *testing.T) {
 	d := New(w.d.cfg, w.d.deps) // d.Run is not called, so statuses stay in the queue
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}
-		if err := d.handleStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
+		if err := d.handleStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.ReportedStatus{
 			wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}),
 		}}); err != nil {
 			t.Fatal(err)

@@ -22,8 +22,8 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 		delete(d.routes, node)
 		return true
 	}
-	facts, before := rec.Value.(*spec.NodeInfo), d.routes[node]
-	d.routes[node] = routeInfo{facts.Address, facts.Network}
+	info, before := rec.Value.(*spec.NodeInfo), d.routes[node]
+	d.routes[node] = routeInfo{info.Address, info.Network}
 	return d.routes[node] != before
 }
 

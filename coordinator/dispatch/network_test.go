@@ -14,7 +14,7 @@ import (
 
 // member stores a node that is part of the pod network and has the given pod CIDR.
 func (w *world) member(name, address, cidr string) {
-	w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: address, Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{Address: address, Network: spec.NetworkHostGW})
 	w.put(store.Key{Family: store.NodeNetworks, Name: name}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix(cidr)})
 }
 
@@ -27,8 +27,8 @@ func (w *world) connectInNetwork(number int64) *agent {
 	}
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
-		Node: "node-1", Instance: "i", BootId: "b", Session: number, Version: "0.1.0",
-		Facts: &musterv1.NodeFacts{Address: "192.0.2.1", Network: spec.NetworkHostGW},
+		Node: "node-1", DataDirId: "i", BootId: "b", Session: number, Version: "0.1.0",
+		Info: &musterv1.NodeInfo{Address: "192.0.2.1", Network: spec.NetworkHostGW},
 	}}})
 	if a.recv().GetWelcome() == nil {
 		w.t.Fatal("the first message is not Welcome")
@@ -62,20 +62,20 @@ func TestNetworkIsSentInFullAndThenAsChanges(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.PodCIDR = netip.MustParsePrefix("10.77.0.0/16")
 	w.member("node-2", "192.0.2.2", "10.77.2.0/24")
-	w.put(store.Key{Family: store.NodeFacts, Name: "plain"}, &spec.NodeInfo{Address: "192.0.2.9"})
+	w.put(store.Key{Family: store.NodeInfo, Name: "plain"}, &spec.NodeInfo{Address: "192.0.2.9"})
 	a := w.connectInNetwork(1)
 	a.expect(`full true own "" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.2] removed []`)
 	a.full()
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-1"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.1.0/24")})
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.3.0/24")})
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeInfo, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW})
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-3 10.77.3.0/24 via 192.0.2.3] removed []`)
 	// A new address is sent, but other changes to the node info are not.
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW, Kernel: "x"})
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeInfo, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW, Kernel: "x"})
+	w.put(store.Key{Family: store.NodeInfo, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkHostGW})
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.22] removed []`)
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkNone})
+	w.put(store.Key{Family: store.NodeInfo, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkNone})
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-2]`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, nil)
 	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-3]`)
@@ -95,7 +95,7 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 			name := fmt.Sprintf("n%05d", j)
 			txn.Then = append(txn.Then,
 				store.Write{
-					Key: store.Key{Family: store.NodeFacts, Name: name}, Value: &spec.NodeInfo{Address: "192.0.2.2", Network: spec.NetworkHostGW},
+					Key: store.Key{Family: store.NodeInfo, Name: name}, Value: &spec.NodeInfo{Address: "192.0.2.2", Network: spec.NetworkHostGW},
 				},
 				store.Write{
 					Key: store.Key{Family: store.NodeNetworks, Name: name}, Value: &spec.NodeNetwork{

@@ -29,7 +29,7 @@ func TestOldBindingEndsWithAgentReport(t *testing.T) {
 	}
 	say := func(a *agent, stopped, complete bool) {
 		a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
-			Statuses: []*musterv1.HeldStatus{
+			Statuses: []*musterv1.ReportedStatus{
 				{Uid: "uid-db", Epoch: 2, Stopped: stopped, Status: &musterv1.PodStatus{Phase: musterv1.PodPhase_POD_PHASE_RUNNING}},
 			},
 			Complete: complete,

@@ -46,7 +46,7 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	}
 	s.sentPermits = now
 	permits := wire.RestartPermitsToProto(now)
-	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: permits}})
+	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartPermits{RestartPermits: permits}})
 }
 
 // handleRestarts passes an agent's reports about liveness restarts to the restart limiter, unless a newer session has replaced s.

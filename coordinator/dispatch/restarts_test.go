@@ -53,27 +53,27 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	a := w.connect(1)
 	set := a.open()
 	for _, as := range set.GetAssignments() {
-		if as.GetGuarded() != (as.GetPod().GetMeta().GetName() == "a") {
-			t.Errorf("pod %s: guarded %v", as.GetPod().GetMeta().GetName(), as.GetGuarded())
+		if as.GetLimitRestarts() != (as.GetPod().GetMeta().GetName() == "a") {
+			t.Errorf("pod %s: guarded %v", as.GetPod().GetMeta().GetName(), as.GetLimitRestarts())
 		}
 	}
-	got := a.recv().GetRestartGuards().GetPods()
+	got := a.recv().GetRestartPermits().GetPods()
 	if len(got) != 1 || got[0].GetUid() != "uid-a" || !got[0].GetAllowed() || got[0].GetVersion() != 3 ||
 		got[0].GetReleaseAfter().AsDuration() != time.Minute {
 		t.Fatalf("permits %v, want the permit of pod a", got)
 	}
 	w.limiter.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
 	w.d.Wake([]string{"node-1", "node-none"})
-	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetHolding() || got[0].GetVersion() != 4 {
+	if got := a.recv().GetRestartPermits().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetLimiting() || got[0].GetVersion() != 4 {
 		t.Errorf("permits %v, want the changed permit", got)
 	}
 	w.d.Wake([]string{"node-1"}) // nothing has changed, so this must not send a message
 	w.limiter.set("uid-b", spec.RestartPermit{})
 	w.bind("b", "node-1")
-	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetGuarded() {
+	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetLimitRestarts() {
 		t.Errorf("delta %v, want b, guarded", d)
 	}
-	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 2 {
+	if got := a.recv().GetRestartPermits().GetPods(); len(got) != 2 {
 		t.Errorf("permits %v, want 2", got)
 	}
 }
@@ -83,17 +83,17 @@ func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	w.limiter.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)
 	a.open()
-	say := func(report *agentv1.RestartWord) {
+	say := func(report *agentv1.RestartReport) {
 		a.send(&agentv1.ConnectRequest{
-			Message: &agentv1.ConnectRequest_Restarts{Restarts: &agentv1.RestartBatch{Words: []*agentv1.RestartWord{report}}},
+			Message: &agentv1.ConnectRequest_Restarts{Restarts: &agentv1.RestartBatch{Reports: []*agentv1.RestartReport{report}}},
 		})
 	}
-	say(&agentv1.RestartWord{Uid: "uid-a", Epoch: 2, Version: 5, Held: true, RestartedAgo: durationpb.New(time.Second), Live: true})
+	say(&agentv1.RestartReport{Uid: "uid-a", Epoch: 2, Version: 5, Deferred: true, RestartedAgo: durationpb.New(time.Second), Live: true})
 	want := spec.RestartReport{UID: "node-1/uid-a", Epoch: 2, Version: 5, Deferred: true, Restarted: true, Ago: time.Second, Live: true}
 	if got := <-w.limiter.received; got != want {
 		t.Errorf("the limiter received %+v, want %+v", got, want)
 	}
-	say(&agentv1.RestartWord{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
+	say(&agentv1.RestartReport{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
 	if _, err := a.stream.Recv(); err == nil {
 		t.Error("a negative duration was accepted")
 	}

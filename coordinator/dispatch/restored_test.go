@@ -48,7 +48,7 @@ func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {
 	}
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
-		Node: "node-1", Instance: "i", BootId: "b", Session: number, Version: "0.1.0", Facts: &musterv1.NodeFacts{Address: "127.0.0.1"},
+		Node: "node-1", DataDirId: "i", BootId: "b", Session: number, Version: "0.1.0", Info: &musterv1.NodeInfo{Address: "127.0.0.1"},
 		Generation: generation, SaysHoldings: listsLocalPods,
 	}}})
 	return a
@@ -59,10 +59,10 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	kept, lost := w.bind("kept", "node-1"), w.bind("lost", "node-1")
 	w.afterRestore()
 	a := w.hello(1, 0, true)
-	if !a.recv().GetWelcome().GetAskHoldings() {
+	if !a.recv().GetWelcome().GetAskLocalPods() {
 		t.Fatal("the agent is not asked for its local pods")
 	}
-	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: []*agentv1.Holding{
+	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_LocalPods{LocalPods: &agentv1.LocalPods{Pods: []*agentv1.LocalPod{
 		{Uid: "uid-kept", Epoch: kept, Live: true}, {Uid: "uid-lost", Epoch: lost},
 	}}}})
 	set := a.full()
@@ -73,7 +73,7 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || d.GetAssignments()[0].GetEpoch() != lost || d.GetSpareOthers() {
 		t.Errorf("delta %v, want the unconfirmed pod at epoch %d", d, lost)
 	}
-	if w.hello(2, 0, true).recv().GetWelcome().GetAskHoldings() {
+	if w.hello(2, 0, true).recv().GetWelcome().GetAskLocalPods() {
 		t.Error("local pods are still requested after the restore window")
 	}
 }
@@ -105,7 +105,7 @@ func TestRestoreWindowAssignsNothingToAgentWithoutLocalPodList(t *testing.T) {
 	w.bind("kept", "node-1")
 	w.afterRestore()
 	a := w.hello(1, 0, false)
-	if a.recv().GetWelcome().GetAskHoldings() {
+	if a.recv().GetWelcome().GetAskLocalPods() {
 		t.Fatal("local pods are requested from an agent that cannot list them")
 	}
 	if set := a.full(); len(set.GetAssignments()) != 0 {
@@ -118,11 +118,11 @@ func TestUnexpectedMessageInsteadOfLocalPodsEndsSession(t *testing.T) {
 	w.afterRestore()
 	for name, m := range map[string]*agentv1.ConnectRequest{
 		"statuses": {Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{}}},
-		"too many": {Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: make([]*agentv1.Holding, maxLocalPods+1)}}},
+		"too many": {Message: &agentv1.ConnectRequest_LocalPods{LocalPods: &agentv1.LocalPods{Pods: make([]*agentv1.LocalPod, maxLocalPods+1)}}},
 	} {
 		if name == "too many" {
-			for i := range m.GetHoldings().GetAll() {
-				m.GetHoldings().All[i] = &agentv1.Holding{}
+			for i := range m.GetLocalPods().GetPods() {
+				m.GetLocalPods().Pods[i] = &agentv1.LocalPod{}
 			}
 		}
 		a := w.hello(time.Now().UnixNano(), 0, true)

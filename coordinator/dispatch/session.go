@@ -141,7 +141,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	opened, err := d.deps.Leases.Open(ctx, lease.Hello{
 		Node: hello.GetNode(),
 		Hello: fence.Hello{Session: hello.GetSession(), Incarnation: fence.Incarnation{
-			DataDirID: hello.GetInstance(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
+			DataDirID: hello.GetDataDirId(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
 		}},
 	})
 	if err != nil {
@@ -149,10 +149,10 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return fmt.Errorf("open session of node %s: %w", hello.GetNode(), err)
 	}
 	s := &session{
-		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetInstance(), remote: remote(ctx),
+		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetDataDirId(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
+		inNetwork: hello.GetInfo().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
 		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{}, changedRoutes: map[string]bool{},
 	}
@@ -168,7 +168,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if _, err := d.deps.Authority.Caller(ctx); err != nil { // the certificate may have been revoked while the session was opening
 		return err
 	}
-	if err := d.storeNodeInfo(ctx, s.node, hello.GetFacts()); err != nil {
+	if err := d.storeNodeInfo(ctx, s.node, hello.GetInfo()); err != nil {
 		return err
 	}
 	ask := false
@@ -176,11 +176,11 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		_, ask = d.deps.Restored.Pending(d.deps.Cache.View())
 	}
 	welcome := &agentv1.Welcome{
-		AskHoldings: ask, TakesFacts: true, SupportsImages: true,
-		Owner: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
+		AskLocalPods: ask, TakesFacts: true, SupportsImages: true,
+		Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, GossipSeeds: d.cfg.GossipSeeds(),
-		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeFacts)) * reconnectDelayPerNode),
+		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * reconnectDelayPerNode),
 	}
 	if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
@@ -231,8 +231,8 @@ func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 		return nil, status.Error(codes.InvalidArgument, "the first message must be Hello")
 	case h.GetNode() != node:
 		return nil, status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
-	case h.GetInstance() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
-		return nil, status.Error(codes.InvalidArgument, "hello.instance, hello.boot_id and hello.session are required")
+	case h.GetDataDirId() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
+		return nil, status.Error(codes.InvalidArgument, "hello.data_dir_id, hello.boot_id and hello.session are required")
 	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"this coordinator's data is older than the cluster's last restore: it has generation %d, but the agent has seen %d",
@@ -270,17 +270,17 @@ const maxLocalPods = 5000
 // of the stored bindings are still valid.
 func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
 	m, err := receiveWithin(s.ctx, stream, localPodsTimeout, errLocalPods)
-	h := m.GetHoldings()
+	h := m.GetLocalPods()
 	switch {
 	case err != nil:
 		return err
 	case h == nil:
-		return status.Error(codes.InvalidArgument, "the message after Welcome must be Holdings")
-	case len(h.GetAll()) > maxLocalPods:
-		return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxLocalPods)
+		return status.Error(codes.InvalidArgument, "the message after Welcome must be LocalPods")
+	case len(h.GetPods()) > maxLocalPods:
+		return status.Errorf(codes.InvalidArgument, "local_pods: %d, at most %d", len(h.GetPods()), maxLocalPods)
 	}
-	all := make([]spec.LocalPod, len(h.GetAll()))
-	for i, pb := range h.GetAll() {
+	all := make([]spec.LocalPod, len(h.GetPods()))
+	for i, pb := range h.GetPods() {
 		all[i] = spec.LocalPod{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
 	}
 	d.deps.Restored.ReportLocalPods(d.deps.Cache.View(), s.node, all)
@@ -308,21 +308,21 @@ func remote(ctx context.Context) string {
 }
 
 // storeNodeInfo writes the node info that an agent reports, if it has changed.
-func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.NodeFacts) error {
-	facts, err := wire.NodeInfoFromProto(pb)
+func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.NodeInfo) error {
+	info, err := wire.NodeInfoFromProto(pb)
 	if err != nil {
-		return status.Errorf(codes.InvalidArgument, "hello.facts: %v", err)
+		return status.Errorf(codes.InvalidArgument, "hello.info: %v", err)
 	}
-	key := store.Key{Family: store.NodeFacts, Name: node}
+	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
 	if known := d.deps.Cache.View().Lookup(key); known != nil {
 		rec = *known
 	}
 	for {
-		if rec.Revision != 0 && wire.Equal(rec.Value, facts) {
+		if rec.Revision != 0 && wire.Equal(rec.Value, info) {
 			return nil // the usual case for a reconnecting agent
 		}
-		txn := store.Swap(key, rec.Revision, facts)
+		txn := store.Swap(key, rec.Revision, info)
 		if rec.Revision == 0 {
 			// Create the Node object on the first connection, unless it already exists.
 			object := store.Key{Family: store.Nodes, Name: node}
@@ -386,8 +386,8 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 			err = d.handleEvents(s, m.Events)
 		case *agentv1.ConnectRequest_Restarts:
 			err = d.handleRestarts(s, m.Restarts)
-		case *agentv1.ConnectRequest_Facts:
-			err = d.storeNodeInfo(s.ctx, s.node, m.Facts)
+		case *agentv1.ConnectRequest_Info:
+			err = d.storeNodeInfo(s.ctx, s.node, m.Info)
 		case *agentv1.ConnectRequest_Usage:
 			err = d.handleUsage(s, m.Usage)
 		case *agentv1.ConnectRequest_Bye:
@@ -472,7 +472,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		if s == nil || s.remote != remote(stream.Context()) {
 			return fmt.Errorf("renew session %d of node %s: %w", r.GetSession(), node, lease.ErrSessionStale)
 		}
-		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetNumber(), r.GetHeld(), r.GetLongest().AsDuration())
+		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetNumber(), r.GetSynced(), r.GetLongest().AsDuration())
 		if err != nil {
 			s.cancel(fmt.Errorf("%w: %w", errLease, err))
 			return fmt.Errorf("renew lease of node %s: %w", node, err)

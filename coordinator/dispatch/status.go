@@ -138,7 +138,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		name, ok := d.nameOf(report.UID)
 		p := pendingStatus{name: name, report: report, from: s}
 		if !ok || p.notYours(v) {
-			ack.NotYours = append(ack.NotYours, &agentv1.HeldKey{Uid: report.UID, Epoch: report.Epoch})
+			ack.NotYours = append(ack.NotYours, &agentv1.PodRef{Uid: report.UID, Epoch: report.Epoch})
 			notYours = append(notYours, report)
 			delete(s.unreportedOldBindings, bindingID{report.UID, report.Epoch})
 			continue
@@ -213,7 +213,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			a = &agentv1.StatusAck{}
 			acks[p.from] = a
 		}
-		key := &agentv1.HeldKey{Uid: p.report.UID, Epoch: p.report.Epoch}
+		key := &agentv1.PodRef{Uid: p.report.UID, Epoch: p.report.Epoch}
 		if committed {
 			a.Committed = append(a.Committed, key)
 		} else {

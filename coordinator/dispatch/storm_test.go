@@ -130,7 +130,7 @@ func BenchmarkStorm(b *testing.B) {
 		for i := range seats {
 			agents.Go(func() {
 				s := &seats[i]
-				var batch []*musterv1.HeldStatus
+				var batch []*musterv1.ReportedStatus
 				for _, h := range s.statuses {
 					input := *h
 					input.Status = runningStatus(ready)

@@ -21,7 +21,7 @@ import (
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
 // NodeFamilies lists the types of store records that make up a Node.
-var NodeFamilies = []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeLeases, store.NodeNetworks}
+var NodeFamilies = []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeLeases, store.NodeNetworks}
 
 // IsPodRecord reports whether the key belongs to one of PodFamilies.
 func IsPodRecord(k store.Key) bool { return slices.Contains(PodFamilies, k.Family) }
@@ -196,7 +196,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 func Nodes(v *store.View) []Node {
 	seen := map[string]bool{}
 	var nodes []Node
-	for _, family := range []store.Family{store.Nodes, store.NodeFacts} {
+	for _, family := range []store.Family{store.Nodes, store.NodeInfo} {
 		for rec := range v.All(family) {
 			if name := rec.Key.Name; !seen[name] {
 				seen[name] = true

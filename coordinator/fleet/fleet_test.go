@@ -146,7 +146,7 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 	if n, ok := LookupNode(w.cache.View(), "ghost"); ok || n.LeaseRevision != lease {
 		t.Errorf("got %+v, %v; want the lease, and false because a lease alone is not a node", n, ok)
 	}
-	w.put(key(store.NodeFacts, "n2"), &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
+	w.put(key(store.NodeInfo, "n2"), &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
 	user := w.put(key(store.Nodes, "n2"), &spec.Node{Meta: spec.Meta{Name: "n2", Labels: map[string]string{"zone": "b"}}})
 	w.put(key(store.Nodes, "n1"), &spec.Node{Meta: spec.Meta{Name: "n1"}})
 	last := w.put(key(store.NodeStatus, "n2"), &spec.NodeStatus{Verdict: spec.VerdictLost})

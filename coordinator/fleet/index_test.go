@@ -51,7 +51,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}}, {
 						Key: store.Key{Family: store.Nodes, Name: node},
 					},
-					{Key: store.Key{Family: store.NodeFacts, Name: node}, Value: &spec.NodeInfo{}}, {Key: store.Key{Family: store.NodeFacts, Name: node}},
+					{Key: store.Key{Family: store.NodeInfo, Name: node}, Value: &spec.NodeInfo{}}, {Key: store.Key{Family: store.NodeInfo, Name: node}},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{PodsNotReady: true}},
 					{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{}},
 				}).Draw(r, "write")

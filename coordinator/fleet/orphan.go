@@ -20,6 +20,6 @@ func (p *Pod) Orphaned(dataDirID string) bool {
 
 // Orphaned is like [Pod.Orphaned], but looks up the node's current agent in the store. It returns false if that agent is unknown.
 func Orphaned(v *store.View, p *Pod) bool {
-	facts, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
-	return ok && p.Orphaned(facts.DataDirID)
+	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})
+	return ok && p.Orphaned(info.DataDirID)
 }

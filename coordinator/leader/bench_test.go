@@ -45,7 +45,7 @@ func BenchmarkPass(b *testing.B) {
 	}
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
-		put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{MaxPods: 100, Images: "ignore"})
+		put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{MaxPods: 100, Images: "ignore"})
 		put(store.Key{Family: store.NodeStatus, Name: name}, &spec.NodeStatus{Verdict: spec.VerdictReady})
 		put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
 			State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,

@@ -73,8 +73,8 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 			}
 		}
 		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
-		if facts, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
-			one.infoRevision, one.dataDirID = revision, facts.DataDirID
+		if info, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: r.Node}); ok {
+			one.infoRevision, one.dataDirID = revision, info.DataDirID
 		}
 		chosen, txns = append(chosen, one), append(txns, one.txn())
 	}
@@ -133,7 +133,7 @@ func (c *choice) txn() store.Txn {
 		If: []store.Cond{
 			{Key: store.PodKey(name), Revision: p.PodRevision},
 			{Key: store.BindingKey(name), Revision: p.Epoch},
-			{Key: store.Key{Family: store.NodeFacts, Name: c.to}, Revision: c.infoRevision},
+			{Key: store.Key{Family: store.NodeInfo, Name: c.to}, Revision: c.infoRevision},
 		},
 		Then: []store.Write{{Key: store.BindingKey(name), Value: b}, {Key: store.StopKey(name)}},
 	}, c.extraTxn)

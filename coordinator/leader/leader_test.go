@@ -216,7 +216,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 		wg.Go(func() { _ = w.cache.Run(ctx) })
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
-			w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
+			w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
 			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
 				State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
 			})

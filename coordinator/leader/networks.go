@@ -70,7 +70,7 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 func (t *termState) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{
-		If:   []store.Cond{{Key: store.Key{Family: store.NodeFacts, Name: n.Name}, Revision: n.InfoRevision}, {Key: key}},
+		If:   []store.Cond{{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Revision: n.InfoRevision}, {Key: key}},
 		Then: []store.Write{{Key: key, Value: &spec.NodeNetwork{PodCIDR: cidr}}},
 	})
 	if t.writeFailed(err, "give node "+n.Name+" its pod network") {

@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func infoKey(node string) store.Key    { return store.Key{Family: store.NodeFacts, Name: node} }
+func infoKey(node string) store.Key    { return store.Key{Family: store.NodeInfo, Name: node} }
 func networkKey(node string) store.Key { return store.Key{Family: store.NodeNetworks, Name: node} }
 
 // join registers a node that uses the pod network.
@@ -78,7 +78,7 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 		if why := w.leader.Explain(w.getPod("late").Pod); why != "" {
 			t.Errorf("does not fit: %s", why)
 		}
-		for _, f := range []store.Family{store.NodeFacts, store.NodeStatus, store.NodeNetworks} {
+		for _, f := range []store.Family{store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
 			w.put(store.Key{Family: f, Name: "n1"}, nil)
 		}
 		time.Sleep(2 * time.Second)
@@ -245,7 +245,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			term.allocatePodCIDRs(cache.View(), indexOf(cache.View()).Nodes)
 			see()
 		}
-		for rec := range cache.View().All(store.NodeFacts) {
+		for rec := range cache.View().All(store.NodeInfo) {
 			if has[rec.Key.Name] == "" {
 				rt.Fatalf("%s has no network in the end", rec.Key.Name)
 			}

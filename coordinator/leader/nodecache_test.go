@@ -36,7 +36,7 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 				_, epoch, _ := store.Get[*spec.Binding](cache.View(), store.BindingKey(pod))
 				meta := spec.Meta{Namespace: pod.Namespace, Name: pod.Name, UID: "uid"}
 				owner := spec.Meta{Namespace: pod.Namespace, Name: pod.Name, UID: "uid", Owner: &spec.OwnerRef{UID: "owner"}}
-				facts := store.Key{Family: store.NodeFacts, Name: node}
+				info := store.Key{Family: store.NodeInfo, Name: node}
 				write := rapid.SampledFrom([]store.Write{
 					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta}},
 					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner}}, {Key: store.PodKey(pod)},
@@ -48,7 +48,7 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 							Meta: spec.Meta{Name: node, Labels: map[string]string{"a": "b"}}, Unschedulable: true,
 						},
 					},
-					{Key: store.Key{Family: store.Nodes, Name: node}}, {Key: facts, Value: &spec.NodeInfo{MaxPods: 7}}, {Key: facts},
+					{Key: store.Key{Family: store.Nodes, Name: node}}, {Key: info, Value: &spec.NodeInfo{MaxPods: 7}}, {Key: info},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{Verdict: spec.VerdictReady}},
 				}).Draw(r, "write")
 				rev, err := kv.Commit(t.Context(), store.Txn{Then: []store.Write{write}})
@@ -88,11 +88,11 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
 	root := spec.ContainerSecurity{RunAsUser: new(int64)}
 	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
-	for facts, want := range map[*spec.NodeInfo]bool{
+	for info, want := range map[*spec.NodeInfo]bool{
 		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
 	} {
-		if got := placement.PodOf(p).Needs&missingFeatures(facts) == 0; got != want {
-			t.Errorf("images %s, privileged %v: fits is %v", facts.Images, facts.PrivilegedPods, got)
+		if got := placement.PodOf(p).Needs&missingFeatures(info) == 0; got != want {
+			t.Errorf("images %s, privileged %v: fits is %v", info.Images, info.PrivilegedPods, got)
 		}
 	}
 }

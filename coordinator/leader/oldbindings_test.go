@@ -117,7 +117,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 		"its node was deleted": func(w *world) {
 			from := w.getPod("db").Node()
 			w.delete("db")
-			w.put(store.Key{Family: store.NodeFacts, Name: from}, nil)
+			w.put(store.Key{Family: store.NodeInfo, Name: from}, nil)
 			w.pod("db", spec.Fenced)
 		},
 	} {
@@ -181,10 +181,10 @@ func TestFencedDeploymentWaitsForItsOldBindings(t *testing.T) {
 
 func TestReplacementMachineCannotEndEarlierBindings(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
-		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "first"})
+		info := store.Key{Family: store.NodeInfo, Name: "n0"}
+		w.put(info, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "first"})
 		w.pod("db", spec.Fast)
-		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "second"})
+		w.put(info, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", DataDirID: "second"})
 		w.edit("db", spec.Fenced)
 		w.reportReady("db", true)
 		if p := w.getPod("db"); p.Binding != nil {

@@ -87,11 +87,11 @@ func TestStoppedNeverPodMovesOnlyIfItHasNotStarted(t *testing.T) {
 
 func TestOrphanedNeverPodFailsOnlyWithAcceptRisk(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
-		w.put(facts, &spec.NodeInfo{MaxPods: 10, DataDirID: "old"})
+		info := store.Key{Family: store.NodeInfo, Name: "n0"}
+		w.put(info, &spec.NodeInfo{MaxPods: 10, DataDirID: "old"})
 		p := w.neverPod(spec.Stay)
 		w.reportReady("job", false)
-		w.put(facts, &spec.NodeInfo{MaxPods: 10, DataDirID: "new"})
+		w.put(info, &spec.NodeInfo{MaxPods: 10, DataDirID: "new"})
 		w.wantFailed(p, false, "after the machine was replaced")
 		w.acceptRisk(p)
 		w.wantFailed(p, true, "after --accept-risk")

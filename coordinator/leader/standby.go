@@ -47,7 +47,7 @@ func (l *Leader) runStandby(ctx context.Context) {
 }
 
 func fleetChanged(v, earlier *store.View) bool {
-	for _, f := range []store.Family{store.Bindings, store.PodStatuses, store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeNetworks} {
+	for _, f := range []store.Family{store.Bindings, store.PodStatuses, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
 		for range v.Since(earlier, f) {
 			return true
 		}
@@ -56,7 +56,7 @@ func fleetChanged(v, earlier *store.View) bool {
 }
 
 func runsImages(v *store.View) bool {
-	for rec := range v.All(store.NodeFacts) {
+	for rec := range v.All(store.NodeInfo) {
 		if rec.Value.(*spec.NodeInfo).Images == spec.ImagesRun {
 			return true
 		}

@@ -46,7 +46,7 @@ func (c cluster) put(family store.Family, namespace, name string, v store.Value)
 }
 
 func (c cluster) addNode(name string, verdict spec.Verdict) {
-	c.put(store.NodeFacts, "", name, &spec.NodeInfo{MaxPods: 110, Allocatable: spec.ResourceList{MilliCPU: 8000, MemoryBytes: 32 << 30}})
+	c.put(store.NodeInfo, "", name, &spec.NodeInfo{MaxPods: 110, Allocatable: spec.ResourceList{MilliCPU: 8000, MemoryBytes: 32 << 30}})
 	c.put(store.NodeStatus, "", name, &spec.NodeStatus{Verdict: verdict, PodsNotReady: verdict == spec.VerdictLost})
 }
 

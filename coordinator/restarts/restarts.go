@@ -24,7 +24,7 @@ import (
 
 // The reasons of events about a Deployment.
 const (
-	ReasonDeferred = "RestartsHeld"
+	ReasonDeferred = "RestartsDeferred"
 	ReasonReleased = "RestartsReleased"
 )
 

@@ -298,7 +298,7 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}
 		if len(w.events) != 2 ||
-			!strings.HasPrefix(w.events[0], "Warning Deployment/site RestartsHeld: More than 50% of the pods fail liveness within 1m0s") ||
+			!strings.HasPrefix(w.events[0], "Warning Deployment/site RestartsDeferred: More than 50% of the pods fail liveness within 1m0s") ||
 			!strings.HasPrefix(w.events[1], "Normal Deployment/site RestartsReleased: ") {
 			t.Errorf("said %q", w.events)
 		}

@@ -62,7 +62,7 @@ const (
 	PodStatuses  Family = "podstatus"   // *spec.ReportedStatus, written by the pod's agent
 	Probes       Family = "probes"      // *spec.ProbeRecord, written by the pod's agent
 	Nodes        Family = "nodes"       // *spec.Node, written by the user
-	NodeFacts    Family = "nodefacts"   // *spec.NodeInfo, written by the agent
+	NodeInfo     Family = "nodeinfo"    // *spec.NodeInfo, written by the agent
 	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, written by the leader
 	NodeLeases   Family = "nodelease"   // *spec.NodeLease, written by package lease and sealed by the leader
 	NodeNetworks Family = "nodenetwork" // *spec.NodeNetwork, written by the leader

@@ -49,11 +49,11 @@ var methods = map[string]class{
 	"/muster.agent.v1.AgentService/Join": public,
 	"/muster.agent.v1.AgentService/*":    nodesOnly,
 
-	"/muster.v1.PodService/ReadPodLogs": read,
-	"/muster.v1.PodService/GetPodStory": read,
-	"/muster.v1.PodService/MovePod":     write,
-	"/muster.v1.PodService/ExecPod":     write,
-	"/muster.v1.PodService/EvictPod":    write,
+	"/muster.v1.PodService/ReadPodLogs":     read,
+	"/muster.v1.PodService/GetPodDiagnosis": read,
+	"/muster.v1.PodService/MovePod":         write,
+	"/muster.v1.PodService/ExecPod":         write,
+	"/muster.v1.PodService/EvictPod":        write,
 
 	"/muster.v1.PodService/PortForwardPod": write,
 

@@ -135,7 +135,7 @@ func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, re
 
 // nodeObjects returns the store keys of a Node object and of its node info. The node exists if at least one of them is stored.
 func nodeObjects(name string) []store.Key {
-	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeFacts, Name: name}}
+	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeInfo, Name: name}}
 }
 
 // startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates

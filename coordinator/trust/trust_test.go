@@ -495,7 +495,7 @@ func TestAllowByRole(t *testing.T) {
 	for method, allowed := range map[string]string{
 		"/muster.v1.PodService/ListPods":                                 "viewer editor admin",
 		"/muster.v1.PodService/ReadPodLogs":                              "viewer editor admin",
-		"/muster.v1.PodService/GetPodStory":                              "viewer editor admin",
+		"/muster.v1.PodService/GetPodDiagnosis":                          "viewer editor admin",
 		"/muster.v1.PodService/DeletePod":                                "editor admin",
 		"/muster.v1.NodeService/UpdateNode":                              "editor admin",
 		"/muster.v1.NodeService/DeleteNode":                              "admin",
@@ -545,7 +545,7 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 		})
 	}
 	for want, names := range map[class]string{
-		read: `GetPod ListPods WatchPods ReadPodLogs GetPodStory GetDeployment ListDeployments WatchDeployments GetService ListServices
+		read: `GetPod ListPods WatchPods ReadPodLogs GetPodDiagnosis GetDeployment ListDeployments WatchDeployments GetService ListServices
 			WatchServices GetConfigMap ListConfigMaps WatchConfigMaps GetEndpoints ListEndpoints WatchEndpoints ExplainPod
 			ListDeploymentRevisions GetPodDisruptionBudget ListPodDisruptionBudgets WatchPodDisruptionBudgets GetNode ListNodes
 			WatchNodes ListImages GetEvent ListEvents WatchEvents ListProbes WatchProbes ListProbeResults WatchProbeResults

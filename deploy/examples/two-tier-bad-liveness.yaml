@@ -2,7 +2,7 @@
 # stops, all four pods fail liveness at the same time.
 #
 # The restart limiter restarts at most two of them and defers the other restarts. The Deployment gets the event and the
-# condition RestartsHeld. When the back end returns, the other two pods recover without a restart. To try it:
+# condition RestartsDeferred. When the back end returns, the other two pods recover without a restart. To try it:
 #   muster scale deployment/back --replicas=0     # later: --replicas=3
 #   muster resume deployment/front-bad-liveness   # performs the deferred restarts, one at a time
 # The annotation below configures the limiter. It shows the defaults, and "off" disables it.
@@ -12,7 +12,7 @@ metadata:
   name: front-bad-liveness
   labels: {app: front-bad-liveness}
   annotations:
-    muster.dev/restart-guard: share=50% window=60s min=3 release-after=10m
+    muster.dev/restart-limit: share=50% window=60s min=3 release-after=10m
 spec:
   replicas: 4
   selector:

@@ -207,7 +207,7 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
 
       - alert: MusterRestartsDeferred
-        expr: muster_restart_guard_held{kind="deployments"} > 0
+        expr: muster_restarts_deferred{kind="deployments"} > 0
         for: 5m
         labels:
           severity: warning

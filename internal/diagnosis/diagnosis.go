@@ -51,7 +51,7 @@ type Input struct {
 // Kind classifies the conclusion of a diagnosis.
 type Kind uint8
 
-// The values match the API's StoryKind enum.
+// The values match the API's DiagnosisKind enum.
 const (
 	Healthy Kind = iota + 1
 	Pending
@@ -72,7 +72,7 @@ const (
 // StepKind classifies a [Step].
 type StepKind uint8
 
-// The values match the API's StoryStepKind enum.
+// The values match the API's DiagnosisStepKind enum.
 const (
 	Started StepKind = iota + 1
 	Attempt
@@ -258,7 +258,7 @@ func (t *builder) explainFinished() {
 // explainDeferredRestart reports whether the restart limiter is deferring a restart after a liveness failure. If so, it fills in
 // the diagnosis.
 func (t *builder) explainDeferredRestart() bool {
-	c := t.Status.Condition(spec.ConditionRestartHeld)
+	c := t.Status.Condition(spec.ConditionRestartDeferred)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
 		return false
 	}

@@ -34,7 +34,7 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 		ageColumn[*musterv1.Deployment](),
 		{"CONTAINERS", wide, containerNames},
 		{"SELECTOR", wide, func(d *musterv1.Deployment) string { return display.Selector(d.GetSpec().GetSelector()) }},
-		{"GUARD", wide, display.RestartLimiter},
+		{"LIMITER", wide, display.RestartLimiter},
 	},
 })
 

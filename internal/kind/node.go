@@ -30,19 +30,19 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 		{"STATUS", always, nodeStatus},
 		{"LEASE", always, func(n *musterv1.Node) string { return display.LeaseState(n.GetLease().GetState()) }},
 		{"PODS", always, func(n *musterv1.Node) string { return fmt.Sprint(n.GetPods()) }},
-		{"ISOLATION", always, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetIsolation()) }},
+		{"ISOLATION", always, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetIsolation()) }},
 		ageColumn[*musterv1.Node](),
-		{"ADDRESS", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetAddress()) }},
+		{"ADDRESS", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetAddress()) }},
 		{"MEMBER", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetStatus().GetMember()) }},
 		{"SINCE", wide, func(n *musterv1.Node) string { return display.Age(n.GetStatus().GetSince()) }},
 		{"CAUSE", wide, nodeCause},
-		{"VERSION", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetVersion()) }},
+		{"VERSION", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetVersion()) }},
 	},
 })
 
 func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 	node, nodeErr := wire.NodeFromProto(pb)
-	info, infoErr := wire.NodeInfoFromProto(pb.GetFacts())
+	info, infoErr := wire.NodeInfoFromProto(pb.GetInfo())
 	status, statusErr := wire.NodeStatusFromProto(pb.GetStatus())
 	lease, leaseErr := wire.NodeLeaseFromProto(pb.GetLease())
 	if pb.GetLease() == nil { // the node has no lease before its first session
@@ -61,13 +61,13 @@ func nodeStatus(n *musterv1.Node) string {
 	if n.GetUnschedulable() {
 		text += ",SchedulingDisabled"
 	}
-	if n.GetFacts().GetCannotStart() != "" {
+	if n.GetInfo().GetCannotStart() != "" {
 		text += ",DiskPressure"
 	}
-	if n.GetFacts().GetNetworkUnavailable() != "" {
+	if n.GetInfo().GetNetworkUnavailable() != "" {
 		text += ",NetworkUnavailable"
 	}
-	if n.GetFacts().GetShuttingDown() {
+	if n.GetInfo().GetShuttingDown() {
 		text += ",Shutdown"
 	}
 	return text
@@ -76,7 +76,7 @@ func nodeStatus(n *musterv1.Node) string {
 // nodeCause explains a node's verdict. If the node can't start pods, for example because its disk is full, it adds that reason.
 func nodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
-	if why := n.GetFacts().GetCannotStart(); why != "" {
+	if why := n.GetInfo().GetCannotStart(); why != "" {
 		cause = strings.TrimPrefix(cause+"; can't start pods: "+why, "; ")
 	}
 	return display.OrNone(cause)

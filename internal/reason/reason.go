@@ -14,7 +14,7 @@ const (
 	Invalid         = "INVALID"
 	NotLeader       = "NOT_LEADER"
 	NodeTaken       = "NODE_NAME_TAKEN"
-	NodeQuarantined = "NODE_BARRED"
+	NodeQuarantined = "NODE_QUARANTINED"
 	LeaseSealed     = "LEASE_SEALED"
 	SessionStale    = "SESSION_STALE"
 	// NodeExists means that a join token was rejected because the node already exists.

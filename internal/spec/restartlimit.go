@@ -11,7 +11,7 @@ import (
 // is optional. The defaults are:
 //
 //	share=50% window=60s min=3 release-after=10m
-const AnnotationRestartLimit = "muster.dev/restart-guard"
+const AnnotationRestartLimit = "muster.dev/restart-limit"
 
 // RestartLimit configures the restart limiter, which defers liveness restarts when too many pods of a Deployment fail together.
 type RestartLimit struct {

@@ -68,6 +68,6 @@ func TestRestartLimitAnnotationIsRejectedOnPods(t *testing.T) {
 	p := web()
 	p.Namespace, p.Annotations = "default", map[string]string{spec.AnnotationRestartLimit: "off"}
 	spec.DefaultPod(p)
-	check(t, spec.ValidatePod(p, spec.Options{}), "metadata.annotations[muster.dev/restart-guard]: Forbidden: "+
+	check(t, spec.ValidatePod(p, spec.Options{}), "metadata.annotations[muster.dev/restart-limit]: Forbidden: "+
 		"has no effect here; set it in the Deployment's metadata.annotations")
 }

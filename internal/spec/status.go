@@ -80,7 +80,7 @@ const (
 	ConditionContainersReady                 = "ContainersReady"
 	ConditionReady                           = "Ready"
 	ConditionProbeErrored                    = "ProbeErrored"
-	ConditionRestartHeld                     = "RestartHeld"
+	ConditionRestartDeferred                 = "RestartDeferred"
 	ConditionTrue            ConditionStatus = "True"
 	ConditionFalse           ConditionStatus = "False"
 	ConditionUnknown         ConditionStatus = "Unknown"

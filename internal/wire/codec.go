@@ -47,7 +47,7 @@ var internalRecords = []Record{
 	NewRecord("podstatus", ReportedStatusToProto, ReportedStatusFromProto),
 	NewRecord("probes", enc.probeRecord, parseWith(dec.probeRecord)),
 	NewRecord("bindings", enc.binding, parseWith(dec.binding)),
-	NewRecord("nodefacts", NodeInfoToProto, NodeInfoFromProto),
+	NewRecord("nodeinfo", NodeInfoToProto, NodeInfoFromProto),
 	NewRecord("nodestatus", NodeStatusToProto, NodeStatusFromProto),
 	NewRecord("nodelease", NodeLeaseToProto, NodeLeaseFromProto),
 	NewRecord("nodenetwork", nodeNetworkToProto, nodeNetworkFromProto),

@@ -36,7 +36,7 @@ func (c *decoding) binding(context *parser, source *v1.Binding) *spec.Binding {
 		specBinding.Node = (*source).Node
 		specBinding.Class = decodeFailoverClass(context, (*source).Class)
 		specBinding.Cause = (*source).Cause
-		specBinding.DataDirID = (*source).Instance
+		specBinding.DataDirID = (*source).DataDirId
 		specBinding.Owner = (*source).Owner
 		pSpecBinding = &specBinding
 	}
@@ -160,15 +160,15 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 	}
 	return specContainer
 }
-func (c *decoding) containerHistory(context *parser, source *v11.ContainerEvidence) *spec.ContainerHistory {
+func (c *decoding) containerHistory(context *parser, source *v11.ContainerHistory) *spec.ContainerHistory {
 	var pSpecContainerHistory *spec.ContainerHistory
 	if source != nil {
 		var specContainerHistory spec.ContainerHistory
 		specContainerHistory.Container = (*source).Container
-		if (*source).Ends != nil {
-			specContainerHistory.Terminations = make([]spec.TerminationRecord, len((*source).Ends))
-			for i := 0; i < len((*source).Ends); i++ {
-				specContainerHistory.Terminations[i] = c.terminationRecord(context, (*source).Ends[i])
+		if (*source).Terminations != nil {
+			specContainerHistory.Terminations = make([]spec.TerminationRecord, len((*source).Terminations))
+			for i := 0; i < len((*source).Terminations); i++ {
+				specContainerHistory.Terminations[i] = c.terminationRecord(context, (*source).Terminations[i])
 			}
 		}
 		specContainerHistory.RestartTime = decodeTime(context, (*source).RestartTime)
@@ -376,7 +376,7 @@ func (c *decoding) node(context *parser, source *v1.Node) *spec.Node {
 	}
 	return pSpecNode
 }
-func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInfo {
+func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo {
 	var pSpecNodeInfo *spec.NodeInfo
 	if source != nil {
 		var specNodeInfo spec.NodeInfo
@@ -410,7 +410,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeFacts) *spec.NodeInf
 		specNodeInfo.Network = (*source).Network
 		specNodeInfo.ServiceProxy = (*source).ServiceProxy
 		specNodeInfo.BootID = (*source).BootId
-		specNodeInfo.DataDirID = (*source).Instance
+		specNodeInfo.DataDirID = (*source).DataDirId
 		specNodeInfo.Version = (*source).Version
 		specNodeInfo.OS = (*source).Os
 		specNodeInfo.Arch = (*source).Arch
@@ -424,16 +424,16 @@ func (c *decoding) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLe
 	if source != nil {
 		var specNodeLease spec.NodeLease
 		specNodeLease.State = decodeLeaseState(context, (*source).State)
-		specNodeLease.Grantor = (*source).Owner
+		specNodeLease.Grantor = (*source).Grantor
 		specNodeLease.Session = (*source).Session
-		specNodeLease.DataDirID = (*source).Instance
+		specNodeLease.DataDirID = (*source).DataDirId
 		specNodeLease.Boot = (*source).Boot
 		specNodeLease.Directory = (*source).Directory
 		specNodeLease.Machine = (*source).Machine
 		specNodeLease.TTL = decodeDuration(context, (*source).Ttl)
 		specNodeLease.Certainty = decodeDuration(context, (*source).Certainty)
 		specNodeLease.Remaining = decodeDuration(context, (*source).Remaining)
-		specNodeLease.Quarantined = (*source).Barred
+		specNodeLease.Quarantined = (*source).Quarantined
 		pSpecNodeLease = &specNodeLease
 	}
 	return pSpecNodeLease
@@ -1142,7 +1142,7 @@ func (c *decoding) probeRecord(context *parser, source *v1.ProbeRecord) *spec.Pr
 	}
 	return pSpecProbeRecord
 }
-func (c *decoding) reportedStatus(context *parser, source *v1.HeldStatus) *spec.ReportedStatus {
+func (c *decoding) reportedStatus(context *parser, source *v1.ReportedStatus) *spec.ReportedStatus {
 	var pSpecReportedStatus *spec.ReportedStatus
 	if source != nil {
 		var specReportedStatus spec.ReportedStatus
@@ -1263,7 +1263,7 @@ func (c *decoding) template(context *parser, source *v1.PodTemplate) spec.PodTem
 	}
 	return specPodTemplate
 }
-func (c *decoding) terminationRecord(context *parser, source *v11.InstanceEnd) spec.TerminationRecord {
+func (c *decoding) terminationRecord(context *parser, source *v11.TerminationRecord) spec.TerminationRecord {
 	var specTerminationRecord spec.TerminationRecord
 	if source != nil {
 		specTerminationRecord.Terminated = c.pMusterv1ContainerTerminatedToSpecTerminated((*source).Terminated, context)
@@ -1274,10 +1274,10 @@ func (c *decoding) terminationRecord(context *parser, source *v11.InstanceEnd) s
 		specTerminationRecord.Hint = (*source).Hint
 		specTerminationRecord.StopTime = decodeTime(context, (*source).StopTime)
 		specTerminationRecord.Grace = decodeDuration(context, (*source).Grace)
-		if (*source).Results != nil {
-			specTerminationRecord.Attempts = make([]spec.Attempt, len((*source).Results))
-			for i := 0; i < len((*source).Results); i++ {
-				specTerminationRecord.Attempts[i] = c.attempt(context, (*source).Results[i])
+		if (*source).Attempts != nil {
+			specTerminationRecord.Attempts = make([]spec.Attempt, len((*source).Attempts))
+			for i := 0; i < len((*source).Attempts); i++ {
+				specTerminationRecord.Attempts[i] = c.attempt(context, (*source).Attempts[i])
 			}
 		}
 		specTerminationRecord.MemoryBytes = (*source).MemoryBytes
@@ -1320,7 +1320,7 @@ func (c *encoding) binding(source *spec.Binding) *v1.Binding {
 		musterv1Binding.Node = (*source).Node
 		musterv1Binding.Class = encodeFailoverClass((*source).Class)
 		musterv1Binding.Cause = (*source).Cause
-		musterv1Binding.Instance = (*source).DataDirID
+		musterv1Binding.DataDirId = (*source).DataDirID
 		musterv1Binding.Owner = (*source).Owner
 		pMusterv1Binding = &musterv1Binding
 	}
@@ -1438,29 +1438,29 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 	musterv1Container.EphemeralStorageLimitBytes = source.Resources.EphemeralStorageLimit
 	return &musterv1Container
 }
-func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.ContainerEvidence {
-	var pAgentv1ContainerEvidence *v11.ContainerEvidence
+func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.ContainerHistory {
+	var pAgentv1ContainerHistory *v11.ContainerHistory
 	if source != nil {
-		var agentv1ContainerEvidence v11.ContainerEvidence
-		agentv1ContainerEvidence.Container = (*source).Container
+		var agentv1ContainerHistory v11.ContainerHistory
+		agentv1ContainerHistory.Container = (*source).Container
 		if (*source).Terminations != nil {
-			agentv1ContainerEvidence.Ends = make([]*v11.InstanceEnd, len((*source).Terminations))
+			agentv1ContainerHistory.Terminations = make([]*v11.TerminationRecord, len((*source).Terminations))
 			for i := 0; i < len((*source).Terminations); i++ {
-				agentv1ContainerEvidence.Ends[i] = c.terminationRecord((*source).Terminations[i])
+				agentv1ContainerHistory.Terminations[i] = c.terminationRecord((*source).Terminations[i])
 			}
 		}
-		agentv1ContainerEvidence.RestartTime = encodeTime((*source).RestartTime)
-		agentv1ContainerEvidence.Backoff = durationpb.New((*source).Backoff)
+		agentv1ContainerHistory.RestartTime = encodeTime((*source).RestartTime)
+		agentv1ContainerHistory.Backoff = durationpb.New((*source).Backoff)
 		if (*source).Results != nil {
-			agentv1ContainerEvidence.Results = make([]*v1.ProbeAttempt, len((*source).Results))
+			agentv1ContainerHistory.Results = make([]*v1.ProbeAttempt, len((*source).Results))
 			for j := 0; j < len((*source).Results); j++ {
-				agentv1ContainerEvidence.Results[j] = c.probeAttempt((*source).Results[j])
+				agentv1ContainerHistory.Results[j] = c.probeAttempt((*source).Results[j])
 			}
 		}
-		agentv1ContainerEvidence.Log = (*source).Log
-		pAgentv1ContainerEvidence = &agentv1ContainerEvidence
+		agentv1ContainerHistory.Log = (*source).Log
+		pAgentv1ContainerHistory = &agentv1ContainerHistory
 	}
-	return pAgentv1ContainerEvidence
+	return pAgentv1ContainerHistory
 }
 func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
 	var pMusterv1ContainerSecurity *v1.ContainerSecurity
@@ -1711,62 +1711,62 @@ func (c *encoding) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
 	}
 	return pMusterv1NodeAffinity
 }
-func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeFacts {
-	var pMusterv1NodeFacts *v1.NodeFacts
+func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
+	var pMusterv1NodeInfo *v1.NodeInfo
 	if source != nil {
-		var musterv1NodeFacts v1.NodeFacts
-		musterv1NodeFacts.Address = (*source).Address
-		musterv1NodeFacts.GuardAddress = (*source).GuardAddress
-		musterv1NodeFacts.GossipAddress = (*source).GossipAddress
-		musterv1NodeFacts.HttpAddress = (*source).HTTPAddress
-		musterv1NodeFacts.Labels = (*source).Labels
-		musterv1NodeFacts.Allocatable = encodeResourceList((*source).Allocatable)
-		musterv1NodeFacts.Capacity = encodeResourceList((*source).Capacity)
-		musterv1NodeFacts.MaxPods = (*source).MaxPods
-		musterv1NodeFacts.Runtimes = (*source).Runtimes
-		musterv1NodeFacts.Isolation = (*source).Isolation
-		musterv1NodeFacts.Images = (*source).Images
-		musterv1NodeFacts.PodNet = (*source).PodNet
-		musterv1NodeFacts.BootId = (*source).BootID
-		musterv1NodeFacts.Instance = (*source).DataDirID
-		musterv1NodeFacts.Version = (*source).Version
-		musterv1NodeFacts.Os = (*source).OS
-		musterv1NodeFacts.Arch = (*source).Arch
-		musterv1NodeFacts.Kernel = (*source).Kernel
-		musterv1NodeFacts.Network = (*source).Network
-		musterv1NodeFacts.PrivilegedPods = (*source).PrivilegedPods
-		musterv1NodeFacts.HostPathAllow = (*source).HostPathAllow
-		musterv1NodeFacts.CannotStart = (*source).CannotStart
-		musterv1NodeFacts.NoImages = (*source).NoImages
+		var musterv1NodeInfo v1.NodeInfo
+		musterv1NodeInfo.Address = (*source).Address
+		musterv1NodeInfo.GuardAddress = (*source).GuardAddress
+		musterv1NodeInfo.GossipAddress = (*source).GossipAddress
+		musterv1NodeInfo.HttpAddress = (*source).HTTPAddress
+		musterv1NodeInfo.Labels = (*source).Labels
+		musterv1NodeInfo.Allocatable = encodeResourceList((*source).Allocatable)
+		musterv1NodeInfo.Capacity = encodeResourceList((*source).Capacity)
+		musterv1NodeInfo.MaxPods = (*source).MaxPods
+		musterv1NodeInfo.Runtimes = (*source).Runtimes
+		musterv1NodeInfo.Isolation = (*source).Isolation
+		musterv1NodeInfo.Images = (*source).Images
+		musterv1NodeInfo.PodNet = (*source).PodNet
+		musterv1NodeInfo.BootId = (*source).BootID
+		musterv1NodeInfo.DataDirId = (*source).DataDirID
+		musterv1NodeInfo.Version = (*source).Version
+		musterv1NodeInfo.Os = (*source).OS
+		musterv1NodeInfo.Arch = (*source).Arch
+		musterv1NodeInfo.Kernel = (*source).Kernel
+		musterv1NodeInfo.Network = (*source).Network
+		musterv1NodeInfo.PrivilegedPods = (*source).PrivilegedPods
+		musterv1NodeInfo.HostPathAllow = (*source).HostPathAllow
+		musterv1NodeInfo.CannotStart = (*source).CannotStart
+		musterv1NodeInfo.NoImages = (*source).NoImages
 		if (*source).StoredImages != nil {
-			musterv1NodeFacts.StoredImages = make([]*v1.NodeImage, len((*source).StoredImages))
+			musterv1NodeInfo.StoredImages = make([]*v1.NodeImage, len((*source).StoredImages))
 			for i := 0; i < len((*source).StoredImages); i++ {
-				musterv1NodeFacts.StoredImages[i] = c.specNodeImageToPMusterv1NodeImage((*source).StoredImages[i])
+				musterv1NodeInfo.StoredImages[i] = c.specNodeImageToPMusterv1NodeImage((*source).StoredImages[i])
 			}
 		}
-		musterv1NodeFacts.NoSpaceFor = (*source).NoSpaceFor
-		musterv1NodeFacts.ServiceProxy = (*source).ServiceProxy
-		musterv1NodeFacts.NetworkUnavailable = (*source).NetworkUnavailable
-		musterv1NodeFacts.ShuttingDown = (*source).ShuttingDown
-		musterv1NodeFacts.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
-		musterv1NodeFacts.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
-		pMusterv1NodeFacts = &musterv1NodeFacts
+		musterv1NodeInfo.NoSpaceFor = (*source).NoSpaceFor
+		musterv1NodeInfo.ServiceProxy = (*source).ServiceProxy
+		musterv1NodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
+		musterv1NodeInfo.ShuttingDown = (*source).ShuttingDown
+		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
+		musterv1NodeInfo.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
+		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
-	return pMusterv1NodeFacts
+	return pMusterv1NodeInfo
 }
 func (c *encoding) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	var pMusterv1NodeLease *v1.NodeLease
 	if source != nil {
 		var musterv1NodeLease v1.NodeLease
 		musterv1NodeLease.State = encodeLeaseState((*source).State)
-		musterv1NodeLease.Owner = (*source).Grantor
+		musterv1NodeLease.Grantor = (*source).Grantor
 		musterv1NodeLease.Session = (*source).Session
-		musterv1NodeLease.Instance = (*source).DataDirID
+		musterv1NodeLease.DataDirId = (*source).DataDirID
 		musterv1NodeLease.Boot = (*source).Boot
 		musterv1NodeLease.Ttl = durationpb.New((*source).TTL)
 		musterv1NodeLease.Certainty = durationpb.New((*source).Certainty)
 		musterv1NodeLease.Remaining = durationpb.New((*source).Remaining)
-		musterv1NodeLease.Barred = (*source).Quarantined
+		musterv1NodeLease.Quarantined = (*source).Quarantined
 		musterv1NodeLease.Directory = (*source).Directory
 		musterv1NodeLease.Machine = (*source).Machine
 		pMusterv1NodeLease = &musterv1NodeLease
@@ -2053,17 +2053,17 @@ func (c *encoding) probeRecord(source *spec.ProbeRecord) *v1.ProbeRecord {
 	}
 	return pMusterv1ProbeRecord
 }
-func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.HeldStatus {
-	var pMusterv1HeldStatus *v1.HeldStatus
+func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.ReportedStatus {
+	var pMusterv1ReportedStatus *v1.ReportedStatus
 	if source != nil {
-		var musterv1HeldStatus v1.HeldStatus
-		musterv1HeldStatus.Uid = (*source).UID
-		musterv1HeldStatus.Epoch = (*source).Epoch
-		musterv1HeldStatus.Stopped = (*source).Stopped
-		musterv1HeldStatus.Status = c.podStatus((*source).Status)
-		pMusterv1HeldStatus = &musterv1HeldStatus
+		var musterv1ReportedStatus v1.ReportedStatus
+		musterv1ReportedStatus.Uid = (*source).UID
+		musterv1ReportedStatus.Epoch = (*source).Epoch
+		musterv1ReportedStatus.Stopped = (*source).Stopped
+		musterv1ReportedStatus.Status = c.podStatus((*source).Status)
+		pMusterv1ReportedStatus = &musterv1ReportedStatus
 	}
-	return pMusterv1HeldStatus
+	return pMusterv1ReportedStatus
 }
 func (c *encoding) resourceList(source *spec.ResourceList) *v1.ResourceList {
 	var pMusterv1ResourceList *v1.ResourceList
@@ -2075,25 +2075,25 @@ func (c *encoding) resourceList(source *spec.ResourceList) *v1.ResourceList {
 	}
 	return pMusterv1ResourceList
 }
-func (c *encoding) restartPermit(source spec.RestartPermit) *v11.RestartGuard {
-	var agentv1RestartGuard v11.RestartGuard
-	agentv1RestartGuard.Uid = source.UID
-	agentv1RestartGuard.Epoch = source.Epoch
-	agentv1RestartGuard.Allowed = source.Allowed
-	agentv1RestartGuard.Version = source.Version
-	agentv1RestartGuard.Holding = source.Limiting
-	agentv1RestartGuard.ReleaseAfter = durationpb.New(source.ReleaseAfter)
-	return &agentv1RestartGuard
+func (c *encoding) restartPermit(source spec.RestartPermit) *v11.RestartPermit {
+	var agentv1RestartPermit v11.RestartPermit
+	agentv1RestartPermit.Uid = source.UID
+	agentv1RestartPermit.Epoch = source.Epoch
+	agentv1RestartPermit.Allowed = source.Allowed
+	agentv1RestartPermit.Version = source.Version
+	agentv1RestartPermit.Limiting = source.Limiting
+	agentv1RestartPermit.ReleaseAfter = durationpb.New(source.ReleaseAfter)
+	return &agentv1RestartPermit
 }
-func (c *encoding) restartPermits(source []spec.RestartPermit) []*v11.RestartGuard {
-	var pAgentv1RestartGuardList []*v11.RestartGuard
+func (c *encoding) restartPermits(source []spec.RestartPermit) []*v11.RestartPermit {
+	var pAgentv1RestartPermitList []*v11.RestartPermit
 	if source != nil {
-		pAgentv1RestartGuardList = make([]*v11.RestartGuard, len(source))
+		pAgentv1RestartPermitList = make([]*v11.RestartPermit, len(source))
 		for i := 0; i < len(source); i++ {
-			pAgentv1RestartGuardList[i] = c.restartPermit(source[i])
+			pAgentv1RestartPermitList[i] = c.restartPermit(source[i])
 		}
 	}
-	return pAgentv1RestartGuardList
+	return pAgentv1RestartPermitList
 }
 func (c *encoding) running(source *spec.Running) *v1.ContainerRunning {
 	var pMusterv1ContainerRunning *v1.ContainerRunning
@@ -2450,19 +2450,19 @@ func (c *encoding) terminated(source *spec.Terminated) *v1.ContainerTerminated {
 	}
 	return pMusterv1ContainerTerminated
 }
-func (c *encoding) terminationRecord(source spec.TerminationRecord) *v11.InstanceEnd {
-	var agentv1InstanceEnd v11.InstanceEnd
-	agentv1InstanceEnd.Attempt = source.Attempt
-	agentv1InstanceEnd.Terminated = c.specTerminatedToPMusterv1ContainerTerminated(source.Terminated)
-	agentv1InstanceEnd.Probe = encodeProbeKind(source.Probe)
-	agentv1InstanceEnd.HookFailed = source.HookFailed
-	agentv1InstanceEnd.Why = source.Why
-	agentv1InstanceEnd.StopTime = encodeTime(source.StopTime)
-	agentv1InstanceEnd.Grace = durationpb.New(source.Grace)
-	agentv1InstanceEnd.MemoryBytes = source.MemoryBytes
-	agentv1InstanceEnd.MemoryTime = encodeTime(source.MemoryTime)
-	agentv1InstanceEnd.Hint = source.Hint
-	return &agentv1InstanceEnd
+func (c *encoding) terminationRecord(source spec.TerminationRecord) *v11.TerminationRecord {
+	var agentv1TerminationRecord v11.TerminationRecord
+	agentv1TerminationRecord.Attempt = source.Attempt
+	agentv1TerminationRecord.Terminated = c.specTerminatedToPMusterv1ContainerTerminated(source.Terminated)
+	agentv1TerminationRecord.Probe = encodeProbeKind(source.Probe)
+	agentv1TerminationRecord.HookFailed = source.HookFailed
+	agentv1TerminationRecord.Why = source.Why
+	agentv1TerminationRecord.StopTime = encodeTime(source.StopTime)
+	agentv1TerminationRecord.Grace = durationpb.New(source.Grace)
+	agentv1TerminationRecord.MemoryBytes = source.MemoryBytes
+	agentv1TerminationRecord.MemoryTime = encodeTime(source.MemoryTime)
+	agentv1TerminationRecord.Hint = source.Hint
+	return &agentv1TerminationRecord
 }
 func (c *encoding) toleration(source spec.Toleration) *v1.Toleration {
 	var musterv1Toleration v1.Toleration

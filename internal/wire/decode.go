@@ -77,9 +77,8 @@ type decoder interface {
 	leadership(p *parser, pb *musterv1.Leadership) *spec.Leadership
 	blob(p *parser, pb *musterv1.Blob) *spec.Blob
 
-	// goverter:map Instance DataDirID
 	binding(p *parser, pb *musterv1.Binding) *spec.Binding
-	reportedStatus(p *parser, pb *musterv1.HeldStatus) *spec.ReportedStatus
+	reportedStatus(p *parser, pb *musterv1.ReportedStatus) *spec.ReportedStatus
 	// goverter:map GetWaiting Waiting
 	// goverter:map GetRunning Running
 	// goverter:map GetTerminated Terminated
@@ -89,12 +88,8 @@ type decoder interface {
 	failover(p *parser, pb *musterv1.Failover) *spec.Failover
 
 	node(p *parser, pb *musterv1.Node) *spec.Node
-	// goverter:map Instance DataDirID
-	nodeInfo(p *parser, pb *musterv1.NodeFacts) *spec.NodeInfo
+	nodeInfo(p *parser, pb *musterv1.NodeInfo) *spec.NodeInfo
 	nodeStatus(p *parser, pb *musterv1.NodeStatus) *spec.NodeStatus
-	// goverter:map Owner Grantor
-	// goverter:map Barred Quarantined
-	// goverter:map Instance DataDirID
 	nodeLease(p *parser, pb *musterv1.NodeLease) *spec.NodeLease
 
 	deployment(p *parser, pb *musterv1.Deployment) *spec.Deployment
@@ -137,12 +132,10 @@ type decoder interface {
 	// goverter:ignore ID Pod Handler Period
 	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
 	probeRecord(p *parser, pb *musterv1.ProbeRecord) *spec.ProbeRecord
-	// goverter:map Ends Terminations
 	// goverter:ignore Results
-	containerHistory(p *parser, pb *agentv1.ContainerEvidence) *spec.ContainerHistory
-	// goverter:map Results Attempts
+	containerHistory(p *parser, pb *agentv1.ContainerHistory) *spec.ContainerHistory
 	// goverter:map Probe | optionalProbeKind
-	terminationRecord(p *parser, pb *agentv1.InstanceEnd) spec.TerminationRecord
+	terminationRecord(p *parser, pb *agentv1.TerminationRecord) spec.TerminationRecord
 }
 
 var _ decoder = dec

@@ -7,35 +7,35 @@ import (
 	"github.com/musterhq/muster/internal/diagnosis"
 )
 
-var storyKinds = map[diagnosis.Kind]musterv1.StoryKind{
-	diagnosis.Healthy: musterv1.StoryKind_STORY_KIND_HEALTHY, diagnosis.Pending: musterv1.StoryKind_STORY_KIND_PENDING,
-	diagnosis.Starting: musterv1.StoryKind_STORY_KIND_STARTING, diagnosis.Liveness: musterv1.StoryKind_STORY_KIND_LIVENESS,
-	diagnosis.Startup: musterv1.StoryKind_STORY_KIND_STARTUP, diagnosis.OOMKilled: musterv1.StoryKind_STORY_KIND_OOM_KILLED,
-	diagnosis.Crashed: musterv1.StoryKind_STORY_KIND_CRASHED, diagnosis.Hook: musterv1.StoryKind_STORY_KIND_HOOK,
-	diagnosis.Stopped: musterv1.StoryKind_STORY_KIND_STOPPED, diagnosis.Moved: musterv1.StoryKind_STORY_KIND_MOVED,
-	diagnosis.Unready: musterv1.StoryKind_STORY_KIND_UNREADY, diagnosis.Node: musterv1.StoryKind_STORY_KIND_NODE,
-	diagnosis.Deleting: musterv1.StoryKind_STORY_KIND_DELETING, diagnosis.Finished: musterv1.StoryKind_STORY_KIND_FINISHED,
+var diagnosisKinds = map[diagnosis.Kind]musterv1.DiagnosisKind{
+	diagnosis.Healthy: musterv1.DiagnosisKind_DIAGNOSIS_KIND_HEALTHY, diagnosis.Pending: musterv1.DiagnosisKind_DIAGNOSIS_KIND_PENDING,
+	diagnosis.Starting: musterv1.DiagnosisKind_DIAGNOSIS_KIND_STARTING, diagnosis.Liveness: musterv1.DiagnosisKind_DIAGNOSIS_KIND_LIVENESS,
+	diagnosis.Startup: musterv1.DiagnosisKind_DIAGNOSIS_KIND_STARTUP, diagnosis.OOMKilled: musterv1.DiagnosisKind_DIAGNOSIS_KIND_OOM_KILLED,
+	diagnosis.Crashed: musterv1.DiagnosisKind_DIAGNOSIS_KIND_CRASHED, diagnosis.Hook: musterv1.DiagnosisKind_DIAGNOSIS_KIND_HOOK,
+	diagnosis.Stopped: musterv1.DiagnosisKind_DIAGNOSIS_KIND_STOPPED, diagnosis.Moved: musterv1.DiagnosisKind_DIAGNOSIS_KIND_MOVED,
+	diagnosis.Unready: musterv1.DiagnosisKind_DIAGNOSIS_KIND_UNREADY, diagnosis.Node: musterv1.DiagnosisKind_DIAGNOSIS_KIND_NODE,
+	diagnosis.Deleting: musterv1.DiagnosisKind_DIAGNOSIS_KIND_DELETING, diagnosis.Finished: musterv1.DiagnosisKind_DIAGNOSIS_KIND_FINISHED,
 }
 
-var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
-	diagnosis.Started: musterv1.StoryStepKind_STORY_STEP_KIND_STARTED, diagnosis.Attempt: musterv1.StoryStepKind_STORY_STEP_KIND_ATTEMPT,
-	diagnosis.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, diagnosis.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
-	diagnosis.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
-	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.State: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
-	diagnosis.Requested: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED, diagnosis.Verdict: musterv1.StoryStepKind_STORY_STEP_KIND_VERDICT,
+var diagnosisSteps = map[diagnosis.StepKind]musterv1.DiagnosisStepKind{
+	diagnosis.Started: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_STARTED, diagnosis.Attempt: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_ATTEMPT,
+	diagnosis.Kill: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_KILL, diagnosis.Ended: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_ENDED,
+	diagnosis.Output: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_BACKOFF,
+	diagnosis.Phase: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_PHASE, diagnosis.State: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_STATE,
+	diagnosis.Requested: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_REQUESTED, diagnosis.Verdict: musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_VERDICT,
 }
 
 // DiagnosisToProto converts the diagnosis of a pod.
-func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodStory {
-	pb := &musterv1.PodStory{
+func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodDiagnosis {
+	pb := &musterv1.PodDiagnosis{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
-		Node: s.Node, Kind: storyKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent,
+		Node: s.Node, Kind: diagnosisKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent,
 		Time: encodeTime(s.Time), Since: encodeTime(s.Since),
 	}
 	for i := range s.Steps {
 		step := &s.Steps[i]
-		out := &musterv1.StoryStep{
-			Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase,
+		out := &musterv1.DiagnosisStep{
+			Time: encodeTime(step.Time), Kind: diagnosisSteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase,
 			Terminated: enc.terminated(step.Terminated),
 		}
 		if step.Attempt != nil {

@@ -75,9 +75,8 @@ type encoder interface {
 	leadership(*spec.Leadership) *musterv1.Leadership
 	blob(*spec.Blob) *musterv1.Blob
 
-	// goverter:map DataDirID Instance
 	binding(*spec.Binding) *musterv1.Binding
-	reportedStatus(*spec.ReportedStatus) *musterv1.HeldStatus
+	reportedStatus(*spec.ReportedStatus) *musterv1.ReportedStatus
 	podStatus(spec.PodStatus) *musterv1.PodStatus
 	waiting(*spec.Waiting) *musterv1.ContainerWaiting
 	running(*spec.Running) *musterv1.ContainerRunning
@@ -95,15 +94,11 @@ type encoder interface {
 	// goverter:map Ready | unsetIfNegative
 	failoverPhases(spec.FailoverPhases) *musterv1.FailoverPhases
 
-	// goverter:ignore Facts Status Lease SessionUp Pods PodCidr
+	// goverter:ignore Info Status Lease SessionUp Pods PodCidr
 	node(*spec.Node) *musterv1.Node
 	taints([]spec.Taint) []*musterv1.Taint
-	// goverter:map DataDirID Instance
-	nodeInfo(*spec.NodeInfo) *musterv1.NodeFacts
+	nodeInfo(*spec.NodeInfo) *musterv1.NodeInfo
 	nodeStatus(*spec.NodeStatus) *musterv1.NodeStatus
-	// goverter:map Grantor Owner
-	// goverter:map Quarantined Barred
-	// goverter:map DataDirID Instance
 	nodeLease(*spec.NodeLease) *musterv1.NodeLease
 
 	deployment(*spec.Deployment) *musterv1.Deployment
@@ -148,13 +143,11 @@ type encoder interface {
 	probeRecord(*spec.ProbeRecord) *musterv1.ProbeRecord
 	// goverter:map Cause | optionalAttempt
 	verdictChange(spec.VerdictChange) *musterv1.VerdictChange
-	// goverter:map Terminations Ends
-	containerHistory(*spec.ContainerHistory) *agentv1.ContainerEvidence
-	// goverter:ignore Results
-	terminationRecord(spec.TerminationRecord) *agentv1.InstanceEnd
-	restartPermits([]spec.RestartPermit) []*agentv1.RestartGuard
-	// goverter:map Limiting Holding
-	restartPermit(spec.RestartPermit) *agentv1.RestartGuard
+	containerHistory(*spec.ContainerHistory) *agentv1.ContainerHistory
+	// goverter:ignore Attempts
+	terminationRecord(spec.TerminationRecord) *agentv1.TerminationRecord
+	restartPermits([]spec.RestartPermit) []*agentv1.RestartPermit
+	restartPermit(spec.RestartPermit) *agentv1.RestartPermit
 }
 
 var _ encoder = enc

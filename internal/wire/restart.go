@@ -14,13 +14,13 @@ import (
 const MaxRestartBatch = 5000
 
 // RestartPermitsToProto converts the restart limiter's decisions for a node's pods.
-func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
-	return &agentv1.RestartGuards{Pods: enc.restartPermits(all)}
+func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartPermits {
+	return &agentv1.RestartPermits{Pods: enc.restartPermits(all)}
 }
 
 // RestartPermitsFromProto is the inverse of RestartPermitsToProto. It returns an error if there are more than MaxRestartBatch
 // entries, or if ReleaseAfter is out of range.
-func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, error) {
+func RestartPermitsFromProto(pb *agentv1.RestartPermits) ([]spec.RestartPermit, error) {
 	if n := len(pb.GetPods()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
 	}
@@ -34,7 +34,7 @@ func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, e
 			return nil, fmt.Errorf("release_after: %v, must be 1s to 24h", after)
 		}
 		all = append(all, spec.RestartPermit{
-			UID: g.GetUid(), Epoch: g.GetEpoch(), Allowed: g.GetAllowed(), Version: g.GetVersion(), Limiting: g.GetHolding(), ReleaseAfter: after,
+			UID: g.GetUid(), Epoch: g.GetEpoch(), Allowed: g.GetAllowed(), Version: g.GetVersion(), Limiting: g.GetLimiting(), ReleaseAfter: after,
 		})
 	}
 	return all, nil
@@ -45,11 +45,11 @@ func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range reports {
 		w := &reports[i]
-		report := &agentv1.RestartWord{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Held: w.Deferred, Live: w.Live}
+		report := &agentv1.RestartReport{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Deferred: w.Deferred, Live: w.Live}
 		if w.Restarted {
 			report.RestartedAgo = durationpb.New(w.Ago)
 		}
-		pb.Words = append(pb.Words, report)
+		pb.Reports = append(pb.Reports, report)
 	}
 	return pb
 }
@@ -57,13 +57,13 @@ func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 // RestartReportsFromProto is the inverse of RestartReportsToProto. It returns an error if there are more than MaxRestartBatch
 // entries, or if a duration is negative.
 func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, error) {
-	if n := len(pb.GetWords()); n > MaxRestartBatch {
+	if n := len(pb.GetReports()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)
 	}
-	reports := make([]spec.RestartReport, 0, len(pb.GetWords()))
-	for _, w := range pb.GetWords() {
+	reports := make([]spec.RestartReport, 0, len(pb.GetReports()))
+	for _, w := range pb.GetReports() {
 		report := spec.RestartReport{
-			UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive(),
+			UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetDeferred(), Live: w.GetLive(),
 		}
 		if w.GetRestartedAgo() != nil {
 			if report.Restarted, report.Ago = true, w.GetRestartedAgo().AsDuration(); report.Ago < 0 {

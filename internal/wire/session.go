@@ -81,11 +81,12 @@ func ConfigKeyFromProto(pb *agentv1.ConfigKey) spec.ConfigKey {
 }
 
 // ContainerHistoryToProto converts a container's recent terminations and probe attempts.
-func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerEvidence {
+func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerHistory {
 	pb := enc.containerHistory(h)
 	for i, t := range h.Terminations {
 		for _, a := range t.Attempts {
-			pb.Ends[i].Results = append(pb.Ends[i].Results, ProbeAttemptToProto(spec.ProbeID{Container: h.Container, Kind: t.Probe}, &a))
+			record := pb.Terminations[i]
+			record.Attempts = append(record.Attempts, ProbeAttemptToProto(spec.ProbeID{Container: h.Container, Kind: t.Probe}, &a))
 		}
 	}
 	return pb
@@ -93,14 +94,14 @@ func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerEvidenc
 
 // ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, except that probe IDs lack the pod's UID. It rejects lists that
 // exceed their limits.
-func ContainerHistoryFromProto(pb *agentv1.ContainerEvidence) (*spec.ContainerHistory, error) {
+func ContainerHistoryFromProto(pb *agentv1.ContainerHistory) (*spec.ContainerHistory, error) {
 	const maxResults = len(spec.ProbeKinds) * spec.MaxRecordedAttempts
-	if ends, results := len(pb.GetEnds()), len(pb.GetResults()); ends > spec.MaxTerminationRecords || results > maxResults {
-		return nil, fmt.Errorf("%d ends and %d results, at most %d and %d", ends, results, spec.MaxTerminationRecords, maxResults)
+	if ends, results := len(pb.GetTerminations()), len(pb.GetResults()); ends > spec.MaxTerminationRecords || results > maxResults {
+		return nil, fmt.Errorf("%d terminations and %d results, at most %d and %d", ends, results, spec.MaxTerminationRecords, maxResults)
 	}
-	for i, end := range pb.GetEnds() {
-		if n := len(end.GetResults()); n > spec.MaxRecordedAttempts {
-			return nil, fmt.Errorf("ends[%d].results: %d, at most %d", i, n, spec.MaxRecordedAttempts)
+	for i, end := range pb.GetTerminations() {
+		if n := len(end.GetAttempts()); n > spec.MaxRecordedAttempts {
+			return nil, fmt.Errorf("terminations[%d].attempts: %d, at most %d", i, n, spec.MaxRecordedAttempts)
 		}
 	}
 	h, err := parse(pb, dec.containerHistory)

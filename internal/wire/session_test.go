@@ -43,10 +43,10 @@ func TestOversizedContainerHistoryIsRejected(t *testing.T) {
 		}
 		return all
 	}
-	for name, pb := range map[string]*agentv1.ContainerEvidence{
-		"too many termination records":   {Ends: make([]*agentv1.InstanceEnd, spec.MaxTerminationRecords+1)},
+	for name, pb := range map[string]*agentv1.ContainerHistory{
+		"too many termination records":   {Terminations: make([]*agentv1.TerminationRecord, spec.MaxTerminationRecords+1)},
 		"results":                        {Results: many(len(spec.ProbeKinds)*spec.MaxRecordedAttempts + 1)},
-		"too many results in one record": {Ends: []*agentv1.InstanceEnd{{Results: many(spec.MaxRecordedAttempts + 1)}}},
+		"too many results in one record": {Terminations: []*agentv1.TerminationRecord{{Attempts: many(spec.MaxRecordedAttempts + 1)}}},
 		"unknown outcome":                {Results: many(1)},
 	} {
 		if got, err := ContainerHistoryFromProto(pb); err == nil {

@@ -78,8 +78,8 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 		At: now.Add(-max(decodeDuration(p, pb.GetAge()), 0)), Window: decodeDuration(p, pb.GetWindow()),
 		Machine: usageFromProto(pb.GetMachine()), Agent: usageFromProto(pb.GetAgent()), Supervisors: usageFromProto(pb.GetSupervisors()),
 		Probes: spec.ProbeLateness{
-			Started: max(pb.GetProbes().GetBegun(), 0), Late: max(pb.GetProbes().GetLate(), 0),
-			Max: max(decodeDuration(p, pb.GetProbes().GetMost()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
+			Started: max(pb.GetProbes().GetStarted(), 0), Late: max(pb.GetProbes().GetLate(), 0),
+			Max: max(decodeDuration(p, pb.GetProbes().GetMax()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
 		},
 	}
 	containers := make([]HandleUsage, n)
@@ -93,7 +93,7 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 
 // LatenessToProto converts a node's statistics of probe delays.
 func LatenessToProto(l spec.ProbeLateness) *musterv1.ProbeLateness {
-	return &musterv1.ProbeLateness{Begun: l.Started, Late: l.Late, Most: durationpb.New(l.Max), Overloaded: l.Overloaded}
+	return &musterv1.ProbeLateness{Started: l.Started, Late: l.Late, Max: durationpb.New(l.Max), Overloaded: l.Overloaded}
 }
 
 // knownPlusOne encodes v as v+1. A negative value, which means "unknown", is encoded as 0.

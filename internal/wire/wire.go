@@ -40,15 +40,17 @@ func PodStatusToProto(v *spec.PodStatus) *musterv1.PodStatus { return enc.podSta
 
 // PodStatusFromProto is the inverse of PodStatusToProto.
 func PodStatusFromProto(pb *musterv1.PodStatus) (spec.PodStatus, error) {
-	reported, err := ReportedStatusFromProto(&musterv1.HeldStatus{Status: pb})
+	reported, err := ReportedStatusFromProto(&musterv1.ReportedStatus{Status: pb})
 	return reported.Status, err
 }
 
 // ReportedStatusToProto converts the status that an agent reports for a binding.
-func ReportedStatusToProto(v *spec.ReportedStatus) *musterv1.HeldStatus { return enc.reportedStatus(v) }
+func ReportedStatusToProto(v *spec.ReportedStatus) *musterv1.ReportedStatus {
+	return enc.reportedStatus(v)
+}
 
 // ReportedStatusFromProto is the inverse of ReportedStatusToProto.
-func ReportedStatusFromProto(pb *musterv1.HeldStatus) (*spec.ReportedStatus, error) {
+func ReportedStatusFromProto(pb *musterv1.ReportedStatus) (*spec.ReportedStatus, error) {
 	return parse(pb, dec.reportedStatus)
 }
 
@@ -118,10 +120,10 @@ func NodeStatusToProto(v *spec.NodeStatus) *musterv1.NodeStatus { return enc.nod
 func NodeLeaseToProto(v *spec.NodeLease) *musterv1.NodeLease { return enc.nodeLease(v) }
 
 // NodeInfoToProto converts the information that an agent reports about its node.
-func NodeInfoToProto(v *spec.NodeInfo) *musterv1.NodeFacts { return enc.nodeInfo(v) }
+func NodeInfoToProto(v *spec.NodeInfo) *musterv1.NodeInfo { return enc.nodeInfo(v) }
 
 // NodeInfoFromProto is the inverse of NodeInfoToProto. It returns an error if pb lists too many images.
-func NodeInfoFromProto(pb *musterv1.NodeFacts) (*spec.NodeInfo, error) {
+func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
 		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)
 	}

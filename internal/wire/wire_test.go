@@ -44,7 +44,7 @@ var records = map[string]func(*rapid.T) any{
 	"podstatus":  func(t *rapid.T) any { return spectest.Draw[spec.ReportedStatus](t) },
 	"probes":     func(t *rapid.T) any { return spectest.Draw[spec.ProbeRecord](t) },
 	"nodes":      func(t *rapid.T) any { return spectest.Draw[spec.Node](t) },
-	"nodefacts":  func(t *rapid.T) any { return spectest.Draw[spec.NodeInfo](t) },
+	"nodeinfo":   func(t *rapid.T) any { return spectest.Draw[spec.NodeInfo](t) },
 	"nodestatus": func(t *rapid.T) any { return spectest.Draw[spec.NodeStatus](t) },
 	"nodelease":  func(t *rapid.T) any { return spectest.Draw[spec.NodeLease](t) },
 	"nodenetwork": func(t *rapid.T) any {

@@ -80,7 +80,7 @@ var hints = map[string]string{
 	"NODE_IN_USE":          "stop its agent, let its pods move, and delete it again",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
-	"NOT_HELD":             `there is nothing to resume: "muster get deployments -o wide" shows "holding" while restarts are deferred`,
+	"NOT_DEFERRED":         `there is nothing to resume: "muster get deployments -o wide" shows "deferring" while restarts are deferred`,
 	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,
 	"SECOND_INSTANCE_RISK": "pass --accept-risk if you know that the old instance is dead",
 	reason.NoOtherNode:     "uncordon or add a node, or delete the pod",

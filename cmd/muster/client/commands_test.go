@@ -59,7 +59,7 @@ func aCluster() *fake {
 	}
 	f.nodes = []*musterv1.Node{
 		{Meta: &musterv1.ObjectMeta{Name: "n1", CreateTime: ago(time.Hour)}, Pods: 2, SessionUp: true,
-			Facts:  &musterv1.NodeFacts{Isolation: "full", Address: "10.0.0.1", Version: "0.1.0"},
+			Info:   &musterv1.NodeInfo{Isolation: "full", Address: "10.0.0.1", Version: "0.1.0"},
 			Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Member: "alive", Since: ago(time.Minute)},
 			Lease:  &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_OPEN}},
 		{Meta: &musterv1.ObjectMeta{Name: "n2", CreateTime: ago(time.Hour)}, Unschedulable: true,
@@ -118,7 +118,7 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	sameWords(t, "get pods -n -l", s.ok("get", "pods", "--namespace=data", "-l", "app=db"),
 		"NAME READY STATUS RESTARTS AGE", "db 1/1 Running 2 (12m ago) 15m")
 	sameWords(t, "get deploy", s.ok("get", "deploy", "-owide"),
-		"NAME READY UP-TO-DATE AVAILABLE AGE CONTAINERS SELECTOR GUARD", "site 2/3 3 2 60m main app=web on")
+		"NAME READY UP-TO-DATE AVAILABLE AGE CONTAINERS SELECTOR LIMITER", "site 2/3 3 2 60m main app=web on")
 	sameWords(t, "get nodes", s.ok("get", "nodes"),
 		"NAME STATUS LEASE PODS ISOLATION AGE", "n1 Ready open 2 full 60m", "n2 Lost,SchedulingDisabled sealed 0 <none> 60m")
 	sameWords(t, "get events", s.ok("get", "events"),
@@ -559,7 +559,7 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 	}
 }
 
-func TestHeldRestartsAreShownAndResumed(t *testing.T) {
+func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	if got := s.ok("resume", "deployment/site"); got != "deployment/site: restarts resumed, one at a time\n" {
@@ -567,16 +567,16 @@ func TestHeldRestartsAreShownAndResumed(t *testing.T) {
 	}
 	d := f.deployments["default/site"]
 	for want, change := range map[string]func(){
-		"on":      func() {},
-		"off":     func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
-		"holding": func() { d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsHeld", Status: "True"}} },
+		"on":        func() {},
+		"off":       func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
+		"deferring": func() { d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsDeferred", Status: "True"}} },
 	} {
 		d.Meta.Annotations, d.Status.Conditions = nil, nil
 		change()
 		if got := s.ok("get", "deployment", "site", "-o", "wide"); !strings.HasSuffix(strings.TrimSpace(got), " "+want) {
 			t.Errorf("want %s: %q", want, got)
 		}
-		if got := s.ok("describe", "deployment", "site"); !strings.Contains(got, "Restart Guard:") || !strings.Contains(got, want) {
+		if got := s.ok("describe", "deployment", "site"); !strings.Contains(got, "Restart Limiter:") || !strings.Contains(got, want) {
 			t.Errorf("want %s: %s", want, got)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
-	f, s, l := n.GetFacts(), n.GetStatus(), n.GetLease()
+	f, s, l := n.GetInfo(), n.GetStatus(), n.GetLease()
 	d.meta(n.GetMeta())
 	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
 	d.optional(0, "Cause", s.GetCause())
@@ -34,8 +34,8 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Member", display.OrNone(s.GetMember()))
 	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
 	probes := lateProbes(late)
-	if late.GetBegun() > 0 {
-		probes += fmt.Sprintf(", by at most %v", late.GetMost().AsDuration().Round(time.Millisecond))
+	if late.GetStarted() > 0 {
+		probes += fmt.Sprintf(", by at most %v", late.GetMax().AsDuration().Round(time.Millisecond))
 	}
 	d.line(0, "Late Probes", probes)
 	d.line(0, "Address", display.OrNone(f.GetAddress()))
@@ -92,12 +92,12 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	if n := x.GetStatus().GetRevision(); n > 0 {
 		d.line(0, "Revision", fmt.Sprint(n))
 	}
-	guard := display.RestartLimiter(x)
+	limiter := display.RestartLimiter(x)
 	if g, on := display.RestartLimit(x); on {
-		guard += fmt.Sprintf(": liveness restarts at most %d%% of the pods within %v; further restarts wait up to %v", g.Share,
+		limiter += fmt.Sprintf(": liveness restarts at most %d%% of the pods within %v; further restarts wait up to %v", g.Share,
 			g.Window, g.ReleaseAfter)
 	}
-	d.line(0, "Restart Guard", guard)
+	d.line(0, "Restart Limiter", limiter)
 }
 
 func (d *description) template(t *musterv1.PodTemplate) {

@@ -765,7 +765,7 @@ func (f *fake) UpdateNode(_ context.Context, r *musterv1.UpdateNodeRequest) (*mu
 	for i, n := range f.nodes {
 		if n.GetMeta().GetName() == r.GetNode().GetMeta().GetName() {
 			f.nodes[i] = r.GetNode()
-			labels := maps.Clone(n.GetFacts().GetLabels()) // the API cannot remove labels that the agent sets
+			labels := maps.Clone(n.GetInfo().GetLabels()) // the API cannot remove labels that the agent sets
 			if labels == nil {
 				labels = map[string]string{}
 			}
@@ -851,7 +851,7 @@ func (f *fake) Resume(_ context.Context, r *musterv1.ResumeRequest) (*musterv1.R
 		return &musterv1.ResumeResponse{}, nil
 	case "":
 	default:
-		return nil, withReason(codes.FailedPrecondition, r.GetTarget()+": restarts are not held", "NOT_HELD")
+		return nil, withReason(codes.FailedPrecondition, r.GetTarget()+": restarts are not deferred", "NOT_DEFERRED")
 	}
 	return nil, withReason(codes.FailedPrecondition, "failover is not frozen", "NOT_FROZEN")
 }

@@ -63,7 +63,7 @@ func TestEditRetriesAfterConflict(t *testing.T) {
 
 func TestRemovingAgentLabelFails(t *testing.T) {
 	f := aCluster()
-	f.nodes[0].Facts.Labels = map[string]string{"disk": "ssd"}
+	f.nodes[0].Info.Labels = map[string]string{"disk": "ssd"}
 	f.nodes[0].Meta.Labels = map[string]string{"disk": "ssd"}
 	s := newShell(t, f)
 	a := s.run("label", "node", "n1", "disk-")

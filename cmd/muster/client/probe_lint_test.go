@@ -13,7 +13,7 @@ import (
 const badPractices = "../../../deploy/examples/bad-practices"
 
 // onlyLive lists the lint rules that can only be checked on a running pod.
-var onlyLive = map[string]bool{"needs-credentials": true, "dear": true}
+var onlyLive = map[string]bool{"needs-credentials": true, "expensive-probe": true}
 
 func TestEachBadExampleTriggersItsRule(t *testing.T) {
 	s := newShell(t, nil)
@@ -60,12 +60,12 @@ func TestGoodExamplesHaveNoWarnings(t *testing.T) {
 
 func TestLintTextOutput(t *testing.T) {
 	s := newShell(t, nil)
-	got := s.run("probe", "lint", "-f", badPractices+"/same-question.yaml")
+	got := s.run("probe", "lint", "-f", badPractices+"/liveness-equals-readiness.yaml")
 	readme, err := os.ReadFile(badPractices + "/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.status != 1 || got.stderr != "1 problem found\n" || !strings.Contains(string(readme), "same-question.yaml\n"+got.stdout+"```") {
+	if got.status != 1 || got.stderr != "1 problem found\n" || !strings.Contains(string(readme), "liveness-equals-readiness.yaml\n"+got.stdout+"```") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	for args, want := range map[string]string{

@@ -209,9 +209,9 @@ func lateProbes(l *musterv1.ProbeLateness) string {
 	case l == nil:
 		return unknown
 	case l.GetOverloaded():
-		return fmt.Sprintf("%d of %d: overloaded", l.GetLate(), l.GetBegun())
+		return fmt.Sprintf("%d of %d: overloaded", l.GetLate(), l.GetStarted())
 	}
-	return fmt.Sprintf("%d of %d", l.GetLate(), l.GetBegun())
+	return fmt.Sprintf("%d of %d", l.GetLate(), l.GetStarted())
 }
 
 func topProbesCommand(o *options) *cobra.Command {
@@ -370,9 +370,9 @@ type nodeUsageJSON struct {
 }
 
 type latenessJSON struct {
-	Begun      int64    `json:"begun"`
+	Started    int64    `json:"started"`
 	Late       int64    `json:"late"`
-	MostMS     *float64 `json:"most_ms"`
+	MaxMS      *float64 `json:"max_ms"`
 	Overloaded bool     `json:"overloaded"`
 }
 
@@ -386,7 +386,7 @@ func nodeUsageValue(n *musterv1.NodeUsage) nodeUsageJSON {
 		v.AllocatableCPUCores, v.AllocatableMemoryBytes = &c, &m
 	}
 	if l := n.GetProbes(); l != nil {
-		v.Probes = &latenessJSON{Begun: l.GetBegun(), Late: l.GetLate(), MostMS: display.Millis(l.GetMost()), Overloaded: l.GetOverloaded()}
+		v.Probes = &latenessJSON{Started: l.GetStarted(), Late: l.GetLate(), MaxMS: display.Millis(l.GetMax()), Overloaded: l.GetOverloaded()}
 	}
 	return v
 }

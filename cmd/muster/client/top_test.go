@@ -70,7 +70,7 @@ func aBusyCluster() *fake {
 	f.nodeUsages = []*musterv1.NodeUsage{
 		{Name: "n1", Machine: used(700_000, 3<<30), Allocatable: &musterv1.ResourceList{MilliCpu: 2000, MemoryBytes: 4 << 30}, Pods: 2,
 			Agent: used(9_500, 40<<20), Supervisors: &musterv1.Usage{MicroCpu: used(400, 0).MicroCpu},
-			Probes: &musterv1.ProbeLateness{Begun: 1002, Late: 31, Most: seconds(1.2), Overloaded: true}},
+			Probes: &musterv1.ProbeLateness{Started: 1002, Late: 31, Max: seconds(1.2), Overloaded: true}},
 		{Name: "n2"},
 	}
 	often, rest, share := 59.96, 0.0, 0.425
@@ -161,8 +161,8 @@ func TestTopJSONUsesNullForUnknownValues(t *testing.T) {
 		n["supervisors"].(map[string]any)["memory_bytes"] != nil {
 		t.Errorf("n1: %v", n)
 	}
-	if l := nodes[0]["probes"].(map[string]any); l["begun"] != 1002.0 || l["late"] != 31.0 ||
-		l["most_ms"] != 1200.0 || l["overloaded"] != true || nodes[1]["probes"] != nil {
+	if l := nodes[0]["probes"].(map[string]any); l["started"] != 1002.0 || l["late"] != 31.0 ||
+		l["max_ms"] != 1200.0 || l["overloaded"] != true || nodes[1]["probes"] != nil {
 		t.Errorf("n1's probes: %v, n2's %v", l, nodes[1]["probes"])
 	}
 	if n := nodes[1]; n["cpu_cores"] != nil || n["allocatable_memory_bytes"] != nil || n["agent"].(map[string]any)["cpu_cores"] != nil {

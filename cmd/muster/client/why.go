@@ -25,11 +25,11 @@ func whyCommand(o *options) *cobra.Command {
 pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.`,
 		Example: "  muster why web\n  muster why web -c main -o json",
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
-			r, err := c.Pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
+			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
 				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 			}
-			return printDiagnosis(o.env.Stdout, o.output, r.GetStory())
+			return printDiagnosis(o.env.Stdout, o.output, r.GetDiagnosis())
 		}),
 	}
 	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
@@ -38,7 +38,7 @@ pod, show why it fits no node. If the node's agent is unreachable, show the last
 	return cmd
 }
 
-func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
+func printDiagnosis(out io.Writer, format string, s *musterv1.PodDiagnosis) error {
 	if format == "json" || format == "yaml" {
 		return (&printer{out: out, format: format}).value(diagnosisValue(s))
 	}
@@ -73,7 +73,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
 }
 
 // stepTime formats t as a time of day. It adds the date if the diagnosis was made on a different day.
-func stepTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
+func stepTime(t *timestamppb.Timestamp, s *musterv1.PodDiagnosis) string {
 	at, now := t.AsTime().Local(), s.GetTime().AsTime().Local()
 	if at.Format(time.DateOnly) == now.Format(time.DateOnly) {
 		return at.Format("15:04:05.000")
@@ -89,11 +89,11 @@ func agoText(d time.Duration) string {
 }
 
 // diagnosisValue returns the output of "why -o json". Unknown times are null.
-func diagnosisValue(s *musterv1.PodStory) any {
+func diagnosisValue(s *musterv1.PodDiagnosis) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(
-			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"),
+			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "DIAGNOSIS_STEP_KIND_"),
 				"text": step.GetText()},
 			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": display.AttemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
@@ -106,7 +106,7 @@ func diagnosisValue(s *musterv1.PodStory) any {
 	}
 	return manifest.JSON{
 		"pod":  display.PodRefValue(s.GetPod()),
-		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(),
+		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "DIAGNOSIS_KIND_"), "summary": s.GetSummary(),
 		"since": display.Timestamp(s.GetSince()),
 		"time":  display.Timestamp(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}

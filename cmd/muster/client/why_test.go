@@ -18,7 +18,7 @@ var diagnosedAt = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 // before returns diagnosedAt minus d.
 func before(d time.Duration) time.Time { return diagnosedAt.Add(-d) }
 
-func storyPod() *spec.Pod {
+func diagnosisPod() *spec.Pod {
 	return &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u1", CreateTime: before(time.Hour)},
 		Spec: spec.PodSpec{TerminationGrace: 30 * time.Second, Containers: []spec.Container{{
@@ -46,13 +46,13 @@ func runningStatus(since time.Time, ready bool, restarts int32) spec.PodStatus {
 	}
 }
 
-func storyAttempt(kind spec.ProbeKind, ago time.Duration, o spec.Outcome, output string, lag time.Duration) spec.ProbeAttempt {
+func diagnosisAttempt(kind spec.ProbeKind, ago time.Duration, o spec.Outcome, output string, lag time.Duration) spec.ProbeAttempt {
 	result := map[spec.Outcome]spec.Result{spec.OutcomeSuccess: spec.ResultSuccess, spec.OutcomeFailure: spec.ResultFailure}[o]
 	return spec.ProbeAttempt{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: kind},
 		Attempt: spec.Attempt{Start: before(ago), Outcome: o, Result: result, Duration: time.Second, CPU: -1, Lag: lag, Output: output}}
 }
 
-func storyEnd(code, signal int32, reason string, started, finished time.Duration) spec.TerminationRecord {
+func diagnosisEnd(code, signal int32, reason string, started, finished time.Duration) spec.TerminationRecord {
 	return spec.TerminationRecord{Attempt: 1, Terminated: spec.Terminated{ExitCode: code, Signal: signal, Reason: reason, ID: "process://old",
 		StartedAt: before(started), FinishedAt: before(finished)}}
 }
@@ -60,27 +60,27 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 // diagnosisInput returns the input for the diagnosis of a ready pod on node-1. e is the container history that the agent has reported.
 func diagnosisInput(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
-	return &diagnosis.Input{Now: diagnosedAt, Pod: storyPod(), Node: "node-1",
+	return &diagnosis.Input{Now: diagnosedAt, Pod: diagnosisPod(), Node: "node-1",
 		Status: runningStatus(before(2*time.Minute), true, 2), FromAgent: true,
 		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Histories: []spec.ContainerHistory{e}}
 }
 
 func TestWhyMatchesGoldenFiles(t *testing.T) {
-	liveness := storyEnd(137, 9, "Error", 10*time.Minute, 2*time.Minute+10*time.Second)
+	liveness := diagnosisEnd(137, 9, "Error", 10*time.Minute, 2*time.Minute+10*time.Second)
 	liveness.Probe, liveness.Why = spec.Liveness, "Container main failed liveness probe, will be restarted"
 	liveness.StopTime, liveness.Grace = before(2*time.Minute+40*time.Second), 30*time.Second
 	for _, a := range []spec.ProbeAttempt{
-		storyAttempt(spec.Liveness, 200*time.Second, spec.OutcomeSuccess, "", 0),
-		storyAttempt(spec.Liveness, 190*time.Second, spec.OutcomeFailure, "HTTP probe failed with statuscode: 500", 0),
-		storyAttempt(spec.Liveness, 180*time.Second, spec.OutcomeInconclusive, "", 300*time.Millisecond),
-		storyAttempt(spec.Liveness, 179*time.Second, spec.OutcomeFailure, "HTTP probe failed with statuscode: 500", 60*time.Millisecond),
-		storyAttempt(spec.Liveness, 161*time.Second, spec.OutcomeFailure, "context deadline exceeded", 0),
+		diagnosisAttempt(spec.Liveness, 200*time.Second, spec.OutcomeSuccess, "", 0),
+		diagnosisAttempt(spec.Liveness, 190*time.Second, spec.OutcomeFailure, "HTTP probe failed with statuscode: 500", 0),
+		diagnosisAttempt(spec.Liveness, 180*time.Second, spec.OutcomeInconclusive, "", 300*time.Millisecond),
+		diagnosisAttempt(spec.Liveness, 179*time.Second, spec.OutcomeFailure, "HTTP probe failed with statuscode: 500", 60*time.Millisecond),
+		diagnosisAttempt(spec.Liveness, 161*time.Second, spec.OutcomeFailure, "context deadline exceeded", 0),
 	} {
 		liveness.Attempts = append(liveness.Attempts, a.Attempt)
 	}
 	killed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{liveness}, Backoff: 20 * time.Second})
 
-	oom := storyEnd(137, 9, "OOMKilled", 10*time.Minute, 20*time.Second)
+	oom := diagnosisEnd(137, 9, "OOMKilled", 10*time.Minute, 20*time.Second)
 	oom.MemoryBytes, oom.MemoryTime = 61<<20, before(25*time.Second)
 	oomed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{oom},
 		Backoff: 40 * time.Second, RestartTime: diagnosedAt.Add(20 * time.Second),
@@ -88,10 +88,10 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	oomed.Status.Containers[0].State = spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}}
 	oomed.Status.Containers[0].Ready = false
 
-	first := storyEnd(1, 0, "Error", 20*time.Minute, 19*time.Minute)
+	first := diagnosisEnd(1, 0, "Error", 20*time.Minute, 19*time.Minute)
 	first.Attempt = 0
 	crashed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{
-		first, storyEnd(139, 11, "Error", 10*time.Minute, 130*time.Second),
+		first, diagnosisEnd(139, 11, "Error", 10*time.Minute, 130*time.Second),
 	},
 		Backoff: 20 * time.Second, Log: []byte("reading /data/index\npanic: runtime error\x1b[0m\n")})
 
@@ -103,9 +103,9 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 			Place: 12 * time.Millisecond, Deliver: 3 * time.Millisecond, Start: 80 * time.Millisecond, Ready: -1}}}
 
 	unready := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
-		storyAttempt(spec.Readiness, 30*time.Second, spec.OutcomeSuccess, "", 0),
-		storyAttempt(spec.Readiness, 25*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
-		storyAttempt(spec.Readiness, 20*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
+		diagnosisAttempt(spec.Readiness, 30*time.Second, spec.OutcomeSuccess, "", 0),
+		diagnosisAttempt(spec.Readiness, 25*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
+		diagnosisAttempt(spec.Readiness, 20*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
 	}})
 	unready.Status = runningStatus(before(time.Hour), false, 0)
 	unready.Probes = []spec.ProbeState{
@@ -115,7 +115,7 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	lost := diagnosisInput(spec.ContainerHistory{})
 	lost.Changes = []spec.VerdictChange{{
 		Time: before(69 * time.Second), Container: "main", Kind: spec.Readiness, Verdict: spec.ResultFailure, Reason: spec.ReasonThreshold,
-		Cause: new(storyAttempt(spec.Readiness, 70*time.Second, spec.OutcomeFailure, "no database", 0).Attempt), Node: "node-1",
+		Cause: new(diagnosisAttempt(spec.Readiness, 70*time.Second, spec.OutcomeFailure, "no database", 0).Attempt), Node: "node-1",
 	}}
 	lost.FromAgent, lost.AgentError = false, "there is no session with it"
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
@@ -124,14 +124,14 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "",
 		"0/1 nodes fit: 1 refusing images (--images=refuse)", spec.PodStatus{}, nil
 
-	hook := storyEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
+	hook := diagnosisEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
 	hook.HookFailed, hook.Why, hook.StopTime, hook.Grace = true, "FailedPostStartHook", before(28*time.Second), 30*time.Second
 	hooked := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{hook}, Backoff: 10 * time.Second})
 	hooked.Status.Containers[0].State.Running.StartedAt = before(17 * time.Second)
 
 	startup := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
-		storyAttempt(spec.Startup, 8*time.Second, spec.OutcomeFailure, "not yet", 0),
-		storyAttempt(spec.Startup, 6*time.Second, spec.OutcomeFailure, "not yet", 0)}})
+		diagnosisAttempt(spec.Startup, 8*time.Second, spec.OutcomeFailure, "not yet", 0),
+		diagnosisAttempt(spec.Startup, 6*time.Second, spec.OutcomeFailure, "not yet", 0)}})
 	startup.Pod.Spec.Containers[0].Startup = &spec.Probe{Period: 2 * time.Second, Timeout: time.Second, FailureThreshold: 30}
 	startup.Status = runningStatus(before(10*time.Second), false, 0)
 	startup.Status.Containers[0].Started = false
@@ -139,14 +139,14 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	healthy := diagnosisInput(spec.ContainerHistory{})
 	healthy.Status = runningStatus(before(50*time.Minute), true, 0)
 
-	held := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
-		storyAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0),
-		storyAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
-	held.Status.Conditions = append(held.Status.Conditions, spec.Condition{Type: spec.ConditionRestartHeld, Status: spec.ConditionTrue,
+	deferred := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
+		diagnosisAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0),
+		diagnosisAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
+	deferred.Status.Conditions = append(deferred.Status.Conditions, spec.Condition{Type: spec.ConditionRestartDeferred, Status: spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 
 	for name, f := range map[string]*diagnosis.Input{
-		"held":     held,
+		"deferred": deferred,
 		"liveness": killed, "oom": oomed, "crash": crashed, "move": moved, "unready": unready,
 		"lost": lost, "pending": pending, "hook": hooked, "startup": startup, "healthy": healthy,
 	} {

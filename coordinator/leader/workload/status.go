@@ -10,8 +10,8 @@ import (
 const (
 	available   = "Available"
 	progressing = "Progressing"
-	// restartsHeld is a condition type that Kubernetes does not have. The condition is true while the restart limiter defers restarts.
-	restartsHeld = "RestartsHeld"
+	// restartsDeferred is a condition type that Kubernetes does not have. The condition is true while the restart limiter defers restarts.
+	restartsDeferred = "RestartsDeferred"
 
 	reasonUpdated  = "ReplicaSetUpdated"
 	reasonComplete = "NewReplicaSetAvailable"
@@ -43,14 +43,14 @@ func (r *rollout) status() {
 		enough.Status, enough.Reason = spec.ConditionTrue, "MinimumReplicasAvailable"
 	}
 	st.Conditions = []spec.Condition{enough, r.progress(&st)}
-	switch was := conditionOf(old, restartsHeld); {
+	switch was := conditionOf(old, restartsDeferred); {
 	case r.DeferralUnknown && was.Type != "":
 		st.Conditions = append(st.Conditions, was)
 	case r.RestartsDeferred != "":
 		st.Conditions = append(st.Conditions,
-			spec.Condition{Type: restartsHeld, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.RestartsDeferred})
+			spec.Condition{Type: restartsDeferred, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.RestartsDeferred})
 	case was.Type != "":
-		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionFalse, Reason: "Released"})
+		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsDeferred, Status: spec.ConditionFalse, Reason: "Released"})
 	}
 	for i := range st.Conditions {
 		c := &st.Conditions[i]

@@ -59,7 +59,7 @@ type Input struct {
 	History []*spec.DeploymentRevision
 	// RestartsDeferred explains why the restart limiter defers restarts. It is empty if no restarts are deferred.
 	RestartsDeferred string
-	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsHeld
+	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
 	// condition.
 	DeferralUnknown bool
 	// Suffix returns a new random suffix for a pod name on each call.

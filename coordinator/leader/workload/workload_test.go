@@ -432,7 +432,7 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 		out := Decide(Input{Deployment: w.d, RestartsDeferred: why, Suffix: w.suffix, Now: now})
 		w.d.Status = out.Status
 		for i := range out.Status.Conditions {
-			if c := &out.Status.Conditions[i]; c.Type == "RestartsHeld" {
+			if c := &out.Status.Conditions[i]; c.Type == "RestartsDeferred" {
 				return c
 			}
 		}
@@ -446,7 +446,7 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 		t.Errorf("limited: %+v", c)
 	}
 	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
-	if c := condition(unknown.Status, "RestartsHeld"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
+	if c := condition(unknown.Status, "RestartsDeferred"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
 		t.Errorf("unknown limiter state: %+v, want the condition unchanged", c)
 	}
 	if c := limited(""); c == nil || c.Status != spec.ConditionFalse || c.Reason != "Released" || c.Message != "" {

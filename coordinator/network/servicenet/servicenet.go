@@ -195,7 +195,7 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 
 // conflict names a node on which the port is reserved, with the reason. It returns "" if there is none.
 func (a *Allocator) conflict(protocol string, port int32) string {
-	for rec := range a.cache.View().All(store.NodeFacts) {
+	for rec := range a.cache.View().All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ReservedPorts.Conflict(spec.HostPort{Protocol: protocol, Number: port}); why != "" {
 			return "node " + rec.Key.Name + " has " + why
 		}

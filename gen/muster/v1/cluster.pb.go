@@ -574,7 +574,7 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 type ResumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set this to "deployment/NAME" to let that Deployment's deferred restarts proceed, one at a time. The call fails
-	// with NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_HELD) if no
+	// with NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_DEFERRED) if no
 	// restarts are deferred.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// The namespace of the Deployment. It is required if the field target is set.

@@ -481,7 +481,7 @@ type DeploymentStatus struct {
 	ReadyReplicas int32 `protobuf:"varint,4,opt,name=ready_replicas,json=readyReplicas,proto3" json:"ready_replicas,omitempty"`
 	// The number of pods that have been ready for at least min_ready.
 	AvailableReplicas int32 `protobuf:"varint,5,opt,name=available_replicas,json=availableReplicas,proto3" json:"available_replicas,omitempty"`
-	// The conditions "Available" and "Progressing". The condition "RestartsHeld" is added when restarts are first
+	// The conditions "Available" and "Progressing". The condition "RestartsDeferred" is added when restarts are first
 	// deferred.
 	Conditions []*Condition `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// The number of the latest DeploymentRevision, or 0 if there is none yet.

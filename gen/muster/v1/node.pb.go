@@ -149,7 +149,7 @@ type Node struct {
 	// If true, new pods are kept off the node, unless they tolerate the taint node.kubernetes.io/unschedulable.
 	Unschedulable bool `protobuf:"varint,2,opt,name=unschedulable,proto3" json:"unschedulable,omitempty"`
 	// The information that the agent reports. It is unset until the agent first connects. Ignored in writes.
-	Facts *NodeFacts `protobuf:"bytes,3,opt,name=facts,proto3" json:"facts,omitempty"`
+	Info *NodeInfo `protobuf:"bytes,3,opt,name=info,proto3" json:"info,omitempty"`
 	// The leader's assessment of the node's health. Ignored in writes.
 	Status *NodeStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
 	// The node's lease. It is unset until the agent first connects. Ignored in writes.
@@ -210,9 +210,9 @@ func (x *Node) GetUnschedulable() bool {
 	return false
 }
 
-func (x *Node) GetFacts() *NodeFacts {
+func (x *Node) GetInfo() *NodeInfo {
 	if x != nil {
-		return x.Facts
+		return x.Info
 	}
 	return nil
 }
@@ -259,8 +259,8 @@ func (x *Node) GetTaints() []*Taint {
 	return nil
 }
 
-// NodeFacts is the information that an agent reports about its node.
-type NodeFacts struct {
+// NodeInfo is the information that an agent reports about its node.
+type NodeInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The IP address at which coordinators and pods on other nodes reach the node.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -290,7 +290,7 @@ type NodeFacts struct {
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,12,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	// The ID that was generated when the agent's data directory was created.
-	Instance string `protobuf:"bytes,13,opt,name=instance,proto3" json:"instance,omitempty"`
+	DataDirId string `protobuf:"bytes,13,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
 	// The operating system, always "linux".
@@ -333,20 +333,20 @@ type NodeFacts struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *NodeFacts) Reset() {
-	*x = NodeFacts{}
+func (x *NodeInfo) Reset() {
+	*x = NodeInfo{}
 	mi := &file_muster_v1_node_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *NodeFacts) String() string {
+func (x *NodeInfo) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*NodeFacts) ProtoMessage() {}
+func (*NodeInfo) ProtoMessage() {}
 
-func (x *NodeFacts) ProtoReflect() protoreflect.Message {
+func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_node_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -358,215 +358,215 @@ func (x *NodeFacts) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use NodeFacts.ProtoReflect.Descriptor instead.
-func (*NodeFacts) Descriptor() ([]byte, []int) {
+// Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
+func (*NodeInfo) Descriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *NodeFacts) GetAddress() string {
+func (x *NodeInfo) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetGuardAddress() string {
+func (x *NodeInfo) GetGuardAddress() string {
 	if x != nil {
 		return x.GuardAddress
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetGossipAddress() string {
+func (x *NodeInfo) GetGossipAddress() string {
 	if x != nil {
 		return x.GossipAddress
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetHttpAddress() string {
+func (x *NodeInfo) GetHttpAddress() string {
 	if x != nil {
 		return x.HttpAddress
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetLabels() map[string]string {
+func (x *NodeInfo) GetLabels() map[string]string {
 	if x != nil {
 		return x.Labels
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetAllocatable() *ResourceList {
+func (x *NodeInfo) GetAllocatable() *ResourceList {
 	if x != nil {
 		return x.Allocatable
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetCapacity() *ResourceList {
+func (x *NodeInfo) GetCapacity() *ResourceList {
 	if x != nil {
 		return x.Capacity
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetMaxPods() int32 {
+func (x *NodeInfo) GetMaxPods() int32 {
 	if x != nil {
 		return x.MaxPods
 	}
 	return 0
 }
 
-func (x *NodeFacts) GetRuntimes() []string {
+func (x *NodeInfo) GetRuntimes() []string {
 	if x != nil {
 		return x.Runtimes
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetIsolation() string {
+func (x *NodeInfo) GetIsolation() string {
 	if x != nil {
 		return x.Isolation
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetImages() string {
+func (x *NodeInfo) GetImages() string {
 	if x != nil {
 		return x.Images
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetPodNet() string {
+func (x *NodeInfo) GetPodNet() string {
 	if x != nil {
 		return x.PodNet
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetBootId() string {
+func (x *NodeInfo) GetBootId() string {
 	if x != nil {
 		return x.BootId
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetInstance() string {
+func (x *NodeInfo) GetDataDirId() string {
 	if x != nil {
-		return x.Instance
+		return x.DataDirId
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetVersion() string {
+func (x *NodeInfo) GetVersion() string {
 	if x != nil {
 		return x.Version
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetOs() string {
+func (x *NodeInfo) GetOs() string {
 	if x != nil {
 		return x.Os
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetArch() string {
+func (x *NodeInfo) GetArch() string {
 	if x != nil {
 		return x.Arch
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetKernel() string {
+func (x *NodeInfo) GetKernel() string {
 	if x != nil {
 		return x.Kernel
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetNetwork() string {
+func (x *NodeInfo) GetNetwork() string {
 	if x != nil {
 		return x.Network
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetPrivilegedPods() bool {
+func (x *NodeInfo) GetPrivilegedPods() bool {
 	if x != nil {
 		return x.PrivilegedPods
 	}
 	return false
 }
 
-func (x *NodeFacts) GetHostPathAllow() []string {
+func (x *NodeInfo) GetHostPathAllow() []string {
 	if x != nil {
 		return x.HostPathAllow
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetCannotStart() string {
+func (x *NodeInfo) GetCannotStart() string {
 	if x != nil {
 		return x.CannotStart
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetNoImages() string {
+func (x *NodeInfo) GetNoImages() string {
 	if x != nil {
 		return x.NoImages
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetStoredImages() []*NodeImage {
+func (x *NodeInfo) GetStoredImages() []*NodeImage {
 	if x != nil {
 		return x.StoredImages
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetNoSpaceFor() []string {
+func (x *NodeInfo) GetNoSpaceFor() []string {
 	if x != nil {
 		return x.NoSpaceFor
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetServiceProxy() string {
+func (x *NodeInfo) GetServiceProxy() string {
 	if x != nil {
 		return x.ServiceProxy
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetNetworkUnavailable() string {
+func (x *NodeInfo) GetNetworkUnavailable() string {
 	if x != nil {
 		return x.NetworkUnavailable
 	}
 	return ""
 }
 
-func (x *NodeFacts) GetShuttingDown() bool {
+func (x *NodeInfo) GetShuttingDown() bool {
 	if x != nil {
 		return x.ShuttingDown
 	}
 	return false
 }
 
-func (x *NodeFacts) GetReservedPorts() *ReservedPorts {
+func (x *NodeInfo) GetReservedPorts() *ReservedPorts {
 	if x != nil {
 		return x.ReservedPorts
 	}
 	return nil
 }
 
-func (x *NodeFacts) GetHostPolicy() *HostPolicy {
+func (x *NodeInfo) GetHostPolicy() *HostPolicy {
 	if x != nil {
 		return x.HostPolicy
 	}
@@ -1397,11 +1397,11 @@ type NodeLease struct {
 	State LeaseState `protobuf:"varint,1,opt,name=state,proto3,enum=muster.v1.LeaseState" json:"state,omitempty"`
 	// The ID of the coordinator process that grants the lease and acknowledges renewals. The ID changes when the
 	// coordinator restarts.
-	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Grantor string `protobuf:"bytes,2,opt,name=grantor,proto3" json:"grantor,omitempty"`
 	// The agent's session number.
 	Session int64 `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
 	// The ID that was generated when the agent's data directory was created.
-	Instance string `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
+	DataDirId string `protobuf:"bytes,4,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// The boot ID of the agent's machine.
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
 	// How long the lease stays valid after an acknowledged renewal, from 3s to 10min.
@@ -1412,7 +1412,7 @@ type NodeLease struct {
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
 	// If true, the coordinator rejects new sessions from the node until 5s after the lease expires, so that the node's
 	// pods have time to move. The leader sets this if it must seal the node's lease repeatedly within a short time.
-	Barred bool `protobuf:"varint,9,opt,name=barred,proto3" json:"barred,omitempty"`
+	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	// An ID of the agent's data directory, or empty if unknown. The ID changes when the machine reboots or the directory
 	// is copied.
 	Directory string `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
@@ -1460,9 +1460,9 @@ func (x *NodeLease) GetState() LeaseState {
 	return LeaseState_LEASE_STATE_UNSPECIFIED
 }
 
-func (x *NodeLease) GetOwner() string {
+func (x *NodeLease) GetGrantor() string {
 	if x != nil {
-		return x.Owner
+		return x.Grantor
 	}
 	return ""
 }
@@ -1474,9 +1474,9 @@ func (x *NodeLease) GetSession() int64 {
 	return 0
 }
 
-func (x *NodeLease) GetInstance() string {
+func (x *NodeLease) GetDataDirId() string {
 	if x != nil {
-		return x.Instance
+		return x.DataDirId
 	}
 	return ""
 }
@@ -1509,9 +1509,9 @@ func (x *NodeLease) GetRemaining() *durationpb.Duration {
 	return nil
 }
 
-func (x *NodeLease) GetBarred() bool {
+func (x *NodeLease) GetQuarantined() bool {
 	if x != nil {
-		return x.Barred
+		return x.Quarantined
 	}
 	return false
 }
@@ -1534,24 +1534,24 @@ var File_muster_v1_node_proto protoreflect.FileDescriptor
 
 const file_muster_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xd6\x02\n" +
+	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xd3\x02\n" +
 	"\x04Node\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12$\n" +
-	"\runschedulable\x18\x02 \x01(\bR\runschedulable\x12*\n" +
-	"\x05facts\x18\x03 \x01(\v2\x14.muster.v1.NodeFactsR\x05facts\x12-\n" +
+	"\runschedulable\x18\x02 \x01(\bR\runschedulable\x12'\n" +
+	"\x04info\x18\x03 \x01(\v2\x13.muster.v1.NodeInfoR\x04info\x12-\n" +
 	"\x06status\x18\x04 \x01(\v2\x15.muster.v1.NodeStatusR\x06status\x12*\n" +
 	"\x05lease\x18\x05 \x01(\v2\x14.muster.v1.NodeLeaseR\x05lease\x12\x1d\n" +
 	"\n" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x86\t\n" +
-	"\tNodeFacts\x12\x18\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x88\t\n" +
+	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
 	"\x0egossip_address\x18\x03 \x01(\tR\rgossipAddress\x12!\n" +
-	"\fhttp_address\x18\x04 \x01(\tR\vhttpAddress\x128\n" +
-	"\x06labels\x18\x05 \x03(\v2 .muster.v1.NodeFacts.LabelsEntryR\x06labels\x129\n" +
+	"\fhttp_address\x18\x04 \x01(\tR\vhttpAddress\x127\n" +
+	"\x06labels\x18\x05 \x03(\v2\x1f.muster.v1.NodeInfo.LabelsEntryR\x06labels\x129\n" +
 	"\vallocatable\x18\x06 \x01(\v2\x17.muster.v1.ResourceListR\vallocatable\x123\n" +
 	"\bcapacity\x18# \x01(\v2\x17.muster.v1.ResourceListR\bcapacity\x12\x19\n" +
 	"\bmax_pods\x18\a \x01(\x05R\amaxPods\x12\x1a\n" +
@@ -1560,8 +1560,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x06images\x18\n" +
 	" \x01(\tR\x06images\x12\x17\n" +
 	"\apod_net\x18\v \x01(\tR\x06podNet\x12\x17\n" +
-	"\aboot_id\x18\f \x01(\tR\x06bootId\x12\x1a\n" +
-	"\binstance\x18\r \x01(\tR\binstance\x12\x18\n" +
+	"\aboot_id\x18\f \x01(\tR\x06bootId\x12\x1e\n" +
+	"\vdata_dir_id\x18\r \x01(\tR\tdataDirId\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\tR\aversion\x12\x0e\n" +
 	"\x02os\x18\x0f \x01(\tR\x02os\x12\x12\n" +
 	"\x04arch\x18\x10 \x01(\tR\x04arch\x12\x16\n" +
@@ -1633,17 +1633,17 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x11DeleteNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
-	"\x12DeleteNodeResponse\"\x87\x03\n" +
+	"\x12DeleteNodeResponse\"\x99\x03\n" +
 	"\tNodeLease\x12+\n" +
-	"\x05state\x18\x01 \x01(\x0e2\x15.muster.v1.LeaseStateR\x05state\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x18\n" +
-	"\asession\x18\x03 \x01(\x03R\asession\x12\x1a\n" +
-	"\binstance\x18\x04 \x01(\tR\binstance\x12\x12\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x15.muster.v1.LeaseStateR\x05state\x12\x18\n" +
+	"\agrantor\x18\x02 \x01(\tR\agrantor\x12\x18\n" +
+	"\asession\x18\x03 \x01(\x03R\asession\x12\x1e\n" +
+	"\vdata_dir_id\x18\x04 \x01(\tR\tdataDirId\x12\x12\n" +
 	"\x04boot\x18\x05 \x01(\tR\x04boot\x12+\n" +
 	"\x03ttl\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x127\n" +
 	"\tcertainty\x18\a \x01(\v2\x19.google.protobuf.DurationR\tcertainty\x127\n" +
-	"\tremaining\x18\b \x01(\v2\x19.google.protobuf.DurationR\tremaining\x12\x16\n" +
-	"\x06barred\x18\t \x01(\bR\x06barred\x12\x1c\n" +
+	"\tremaining\x18\b \x01(\v2\x19.google.protobuf.DurationR\tremaining\x12 \n" +
+	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x1c\n" +
 	"\tdirectory\x18\n" +
 	" \x01(\tR\tdirectory\x12\x18\n" +
 	"\amachine\x18\v \x01(\tR\amachine*\x95\x01\n" +
@@ -1687,7 +1687,7 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(NodeVerdict)(0),              // 0: muster.v1.NodeVerdict
 	(LeaseState)(0),               // 1: muster.v1.LeaseState
 	(*Node)(nil),                  // 2: muster.v1.Node
-	(*NodeFacts)(nil),             // 3: muster.v1.NodeFacts
+	(*NodeInfo)(nil),              // 3: muster.v1.NodeInfo
 	(*ReservedPorts)(nil),         // 4: muster.v1.ReservedPorts
 	(*HostPolicy)(nil),            // 5: muster.v1.HostPolicy
 	(*NodeImage)(nil),             // 6: muster.v1.NodeImage
@@ -1703,7 +1703,7 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(*DeleteNodeRequest)(nil),     // 16: muster.v1.DeleteNodeRequest
 	(*DeleteNodeResponse)(nil),    // 17: muster.v1.DeleteNodeResponse
 	(*NodeLease)(nil),             // 18: muster.v1.NodeLease
-	nil,                           // 19: muster.v1.NodeFacts.LabelsEntry
+	nil,                           // 19: muster.v1.NodeInfo.LabelsEntry
 	(*ObjectMeta)(nil),            // 20: muster.v1.ObjectMeta
 	(*Taint)(nil),                 // 21: muster.v1.Taint
 	(*ResourceList)(nil),          // 22: muster.v1.ResourceList
@@ -1714,16 +1714,16 @@ var file_muster_v1_node_proto_goTypes = []any{
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
 	20, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
-	3,  // 1: muster.v1.Node.facts:type_name -> muster.v1.NodeFacts
+	3,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
 	7,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
 	18, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
 	21, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	19, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
-	22, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
-	22, // 7: muster.v1.NodeFacts.capacity:type_name -> muster.v1.ResourceList
-	6,  // 8: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
-	4,  // 9: muster.v1.NodeFacts.reserved_ports:type_name -> muster.v1.ReservedPorts
-	5,  // 10: muster.v1.NodeFacts.host_policy:type_name -> muster.v1.HostPolicy
+	19, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	22, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	22, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	6,  // 8: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	4,  // 9: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	5,  // 10: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
 	0,  // 11: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
 	23, // 12: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
 	2,  // 13: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node

@@ -256,189 +256,189 @@ func (Eviction) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
 }
 
-// StoryKind classifies a diagnosis.
-type StoryKind int32
+// DiagnosisKind classifies a diagnosis.
+type DiagnosisKind int32
 
 const (
 	// The server never sends this value.
-	StoryKind_STORY_KIND_UNSPECIFIED StoryKind = 0
+	DiagnosisKind_DIAGNOSIS_KIND_UNSPECIFIED DiagnosisKind = 0
 	// The pod is ready, and nothing has happened since it started.
-	StoryKind_STORY_KIND_HEALTHY StoryKind = 1
+	DiagnosisKind_DIAGNOSIS_KIND_HEALTHY DiagnosisKind = 1
 	// The pod is not bound to a node.
-	StoryKind_STORY_KIND_PENDING StoryKind = 2
+	DiagnosisKind_DIAGNOSIS_KIND_PENDING DiagnosisKind = 2
 	// A container is waiting to start or cannot start.
-	StoryKind_STORY_KIND_STARTING StoryKind = 3
+	DiagnosisKind_DIAGNOSIS_KIND_STARTING DiagnosisKind = 3
 	// A container was killed because its liveness probe failed.
-	StoryKind_STORY_KIND_LIVENESS StoryKind = 4
+	DiagnosisKind_DIAGNOSIS_KIND_LIVENESS DiagnosisKind = 4
 	// A container's startup probe failed or has not succeeded yet.
-	StoryKind_STORY_KIND_STARTUP StoryKind = 5
+	DiagnosisKind_DIAGNOSIS_KIND_STARTUP DiagnosisKind = 5
 	// A container exceeded its memory limit.
-	StoryKind_STORY_KIND_OOM_KILLED StoryKind = 6
+	DiagnosisKind_DIAGNOSIS_KIND_OOM_KILLED DiagnosisKind = 6
 	// A container exited by itself.
-	StoryKind_STORY_KIND_CRASHED StoryKind = 7
+	DiagnosisKind_DIAGNOSIS_KIND_CRASHED DiagnosisKind = 7
 	// A postStart hook failed.
-	StoryKind_STORY_KIND_HOOK StoryKind = 8
+	DiagnosisKind_DIAGNOSIS_KIND_HOOK DiagnosisKind = 8
 	// A container was stopped for a reason that no other value covers.
-	StoryKind_STORY_KIND_STOPPED StoryKind = 9
+	DiagnosisKind_DIAGNOSIS_KIND_STOPPED DiagnosisKind = 9
 	// The pod has moved to another node.
-	StoryKind_STORY_KIND_MOVED StoryKind = 10
+	DiagnosisKind_DIAGNOSIS_KIND_MOVED DiagnosisKind = 10
 	// A readiness probe or a readiness gate keeps the pod from being ready.
-	StoryKind_STORY_KIND_UNREADY StoryKind = 11
+	DiagnosisKind_DIAGNOSIS_KIND_UNREADY DiagnosisKind = 11
 	// The pod's node is not Ready.
-	StoryKind_STORY_KIND_NODE StoryKind = 12
+	DiagnosisKind_DIAGNOSIS_KIND_NODE DiagnosisKind = 12
 	// The pod is being deleted.
-	StoryKind_STORY_KIND_DELETING StoryKind = 13
+	DiagnosisKind_DIAGNOSIS_KIND_DELETING DiagnosisKind = 13
 	// The pod has finished and will not restart.
-	StoryKind_STORY_KIND_FINISHED StoryKind = 14
+	DiagnosisKind_DIAGNOSIS_KIND_FINISHED DiagnosisKind = 14
 )
 
-// Enum value maps for StoryKind.
+// Enum value maps for DiagnosisKind.
 var (
-	StoryKind_name = map[int32]string{
-		0:  "STORY_KIND_UNSPECIFIED",
-		1:  "STORY_KIND_HEALTHY",
-		2:  "STORY_KIND_PENDING",
-		3:  "STORY_KIND_STARTING",
-		4:  "STORY_KIND_LIVENESS",
-		5:  "STORY_KIND_STARTUP",
-		6:  "STORY_KIND_OOM_KILLED",
-		7:  "STORY_KIND_CRASHED",
-		8:  "STORY_KIND_HOOK",
-		9:  "STORY_KIND_STOPPED",
-		10: "STORY_KIND_MOVED",
-		11: "STORY_KIND_UNREADY",
-		12: "STORY_KIND_NODE",
-		13: "STORY_KIND_DELETING",
-		14: "STORY_KIND_FINISHED",
+	DiagnosisKind_name = map[int32]string{
+		0:  "DIAGNOSIS_KIND_UNSPECIFIED",
+		1:  "DIAGNOSIS_KIND_HEALTHY",
+		2:  "DIAGNOSIS_KIND_PENDING",
+		3:  "DIAGNOSIS_KIND_STARTING",
+		4:  "DIAGNOSIS_KIND_LIVENESS",
+		5:  "DIAGNOSIS_KIND_STARTUP",
+		6:  "DIAGNOSIS_KIND_OOM_KILLED",
+		7:  "DIAGNOSIS_KIND_CRASHED",
+		8:  "DIAGNOSIS_KIND_HOOK",
+		9:  "DIAGNOSIS_KIND_STOPPED",
+		10: "DIAGNOSIS_KIND_MOVED",
+		11: "DIAGNOSIS_KIND_UNREADY",
+		12: "DIAGNOSIS_KIND_NODE",
+		13: "DIAGNOSIS_KIND_DELETING",
+		14: "DIAGNOSIS_KIND_FINISHED",
 	}
-	StoryKind_value = map[string]int32{
-		"STORY_KIND_UNSPECIFIED": 0,
-		"STORY_KIND_HEALTHY":     1,
-		"STORY_KIND_PENDING":     2,
-		"STORY_KIND_STARTING":    3,
-		"STORY_KIND_LIVENESS":    4,
-		"STORY_KIND_STARTUP":     5,
-		"STORY_KIND_OOM_KILLED":  6,
-		"STORY_KIND_CRASHED":     7,
-		"STORY_KIND_HOOK":        8,
-		"STORY_KIND_STOPPED":     9,
-		"STORY_KIND_MOVED":       10,
-		"STORY_KIND_UNREADY":     11,
-		"STORY_KIND_NODE":        12,
-		"STORY_KIND_DELETING":    13,
-		"STORY_KIND_FINISHED":    14,
+	DiagnosisKind_value = map[string]int32{
+		"DIAGNOSIS_KIND_UNSPECIFIED": 0,
+		"DIAGNOSIS_KIND_HEALTHY":     1,
+		"DIAGNOSIS_KIND_PENDING":     2,
+		"DIAGNOSIS_KIND_STARTING":    3,
+		"DIAGNOSIS_KIND_LIVENESS":    4,
+		"DIAGNOSIS_KIND_STARTUP":     5,
+		"DIAGNOSIS_KIND_OOM_KILLED":  6,
+		"DIAGNOSIS_KIND_CRASHED":     7,
+		"DIAGNOSIS_KIND_HOOK":        8,
+		"DIAGNOSIS_KIND_STOPPED":     9,
+		"DIAGNOSIS_KIND_MOVED":       10,
+		"DIAGNOSIS_KIND_UNREADY":     11,
+		"DIAGNOSIS_KIND_NODE":        12,
+		"DIAGNOSIS_KIND_DELETING":    13,
+		"DIAGNOSIS_KIND_FINISHED":    14,
 	}
 )
 
-func (x StoryKind) Enum() *StoryKind {
-	p := new(StoryKind)
+func (x DiagnosisKind) Enum() *DiagnosisKind {
+	p := new(DiagnosisKind)
 	*p = x
 	return p
 }
 
-func (x StoryKind) String() string {
+func (x DiagnosisKind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (StoryKind) Descriptor() protoreflect.EnumDescriptor {
+func (DiagnosisKind) Descriptor() protoreflect.EnumDescriptor {
 	return file_muster_v1_pod_proto_enumTypes[4].Descriptor()
 }
 
-func (StoryKind) Type() protoreflect.EnumType {
+func (DiagnosisKind) Type() protoreflect.EnumType {
 	return &file_muster_v1_pod_proto_enumTypes[4]
 }
 
-func (x StoryKind) Number() protoreflect.EnumNumber {
+func (x DiagnosisKind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use StoryKind.Descriptor instead.
-func (StoryKind) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use DiagnosisKind.Descriptor instead.
+func (DiagnosisKind) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
 }
 
-// StoryStepKind classifies a step of a diagnosis.
-type StoryStepKind int32
+// DiagnosisStepKind classifies a step of a diagnosis.
+type DiagnosisStepKind int32
 
 const (
 	// The server never sends this value.
-	StoryStepKind_STORY_STEP_KIND_UNSPECIFIED StoryStepKind = 0
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_UNSPECIFIED DiagnosisStepKind = 0
 	// A container started.
-	StoryStepKind_STORY_STEP_KIND_STARTED StoryStepKind = 1
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_STARTED DiagnosisStepKind = 1
 	// A probe ran.
-	StoryStepKind_STORY_STEP_KIND_ATTEMPT StoryStepKind = 2
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_ATTEMPT DiagnosisStepKind = 2
 	// The agent began to stop a container.
-	StoryStepKind_STORY_STEP_KIND_KILL StoryStepKind = 3
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_KILL DiagnosisStepKind = 3
 	// A container exited.
-	StoryStepKind_STORY_STEP_KIND_ENDED StoryStepKind = 4
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_ENDED DiagnosisStepKind = 4
 	// The step contains a container's last output.
-	StoryStepKind_STORY_STEP_KIND_OUTPUT StoryStepKind = 5
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_OUTPUT DiagnosisStepKind = 5
 	// A restart is delayed by backoff.
-	StoryStepKind_STORY_STEP_KIND_BACKOFF StoryStepKind = 6
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_BACKOFF DiagnosisStepKind = 6
 	// A phase of a failover completed.
-	StoryStepKind_STORY_STEP_KIND_PHASE StoryStepKind = 7
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_PHASE DiagnosisStepKind = 7
 	// The state of a probe, a container, the pod or its node changed.
-	StoryStepKind_STORY_STEP_KIND_STANDING StoryStepKind = 8
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_STATE DiagnosisStepKind = 8
 	// An action was requested, such as deleting the pod.
-	StoryStepKind_STORY_STEP_KIND_ASKED StoryStepKind = 9
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_REQUESTED DiagnosisStepKind = 9
 	// The verdict of a probe changed.
-	StoryStepKind_STORY_STEP_KIND_VERDICT StoryStepKind = 10
+	DiagnosisStepKind_DIAGNOSIS_STEP_KIND_VERDICT DiagnosisStepKind = 10
 )
 
-// Enum value maps for StoryStepKind.
+// Enum value maps for DiagnosisStepKind.
 var (
-	StoryStepKind_name = map[int32]string{
-		0:  "STORY_STEP_KIND_UNSPECIFIED",
-		1:  "STORY_STEP_KIND_STARTED",
-		2:  "STORY_STEP_KIND_ATTEMPT",
-		3:  "STORY_STEP_KIND_KILL",
-		4:  "STORY_STEP_KIND_ENDED",
-		5:  "STORY_STEP_KIND_OUTPUT",
-		6:  "STORY_STEP_KIND_BACKOFF",
-		7:  "STORY_STEP_KIND_PHASE",
-		8:  "STORY_STEP_KIND_STANDING",
-		9:  "STORY_STEP_KIND_ASKED",
-		10: "STORY_STEP_KIND_VERDICT",
+	DiagnosisStepKind_name = map[int32]string{
+		0:  "DIAGNOSIS_STEP_KIND_UNSPECIFIED",
+		1:  "DIAGNOSIS_STEP_KIND_STARTED",
+		2:  "DIAGNOSIS_STEP_KIND_ATTEMPT",
+		3:  "DIAGNOSIS_STEP_KIND_KILL",
+		4:  "DIAGNOSIS_STEP_KIND_ENDED",
+		5:  "DIAGNOSIS_STEP_KIND_OUTPUT",
+		6:  "DIAGNOSIS_STEP_KIND_BACKOFF",
+		7:  "DIAGNOSIS_STEP_KIND_PHASE",
+		8:  "DIAGNOSIS_STEP_KIND_STATE",
+		9:  "DIAGNOSIS_STEP_KIND_REQUESTED",
+		10: "DIAGNOSIS_STEP_KIND_VERDICT",
 	}
-	StoryStepKind_value = map[string]int32{
-		"STORY_STEP_KIND_UNSPECIFIED": 0,
-		"STORY_STEP_KIND_STARTED":     1,
-		"STORY_STEP_KIND_ATTEMPT":     2,
-		"STORY_STEP_KIND_KILL":        3,
-		"STORY_STEP_KIND_ENDED":       4,
-		"STORY_STEP_KIND_OUTPUT":      5,
-		"STORY_STEP_KIND_BACKOFF":     6,
-		"STORY_STEP_KIND_PHASE":       7,
-		"STORY_STEP_KIND_STANDING":    8,
-		"STORY_STEP_KIND_ASKED":       9,
-		"STORY_STEP_KIND_VERDICT":     10,
+	DiagnosisStepKind_value = map[string]int32{
+		"DIAGNOSIS_STEP_KIND_UNSPECIFIED": 0,
+		"DIAGNOSIS_STEP_KIND_STARTED":     1,
+		"DIAGNOSIS_STEP_KIND_ATTEMPT":     2,
+		"DIAGNOSIS_STEP_KIND_KILL":        3,
+		"DIAGNOSIS_STEP_KIND_ENDED":       4,
+		"DIAGNOSIS_STEP_KIND_OUTPUT":      5,
+		"DIAGNOSIS_STEP_KIND_BACKOFF":     6,
+		"DIAGNOSIS_STEP_KIND_PHASE":       7,
+		"DIAGNOSIS_STEP_KIND_STATE":       8,
+		"DIAGNOSIS_STEP_KIND_REQUESTED":   9,
+		"DIAGNOSIS_STEP_KIND_VERDICT":     10,
 	}
 )
 
-func (x StoryStepKind) Enum() *StoryStepKind {
-	p := new(StoryStepKind)
+func (x DiagnosisStepKind) Enum() *DiagnosisStepKind {
+	p := new(DiagnosisStepKind)
 	*p = x
 	return p
 }
 
-func (x StoryStepKind) String() string {
+func (x DiagnosisStepKind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (StoryStepKind) Descriptor() protoreflect.EnumDescriptor {
+func (DiagnosisStepKind) Descriptor() protoreflect.EnumDescriptor {
 	return file_muster_v1_pod_proto_enumTypes[5].Descriptor()
 }
 
-func (StoryStepKind) Type() protoreflect.EnumType {
+func (DiagnosisStepKind) Type() protoreflect.EnumType {
 	return &file_muster_v1_pod_proto_enumTypes[5]
 }
 
-func (x StoryStepKind) Number() protoreflect.EnumNumber {
+func (x DiagnosisStepKind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use StoryStepKind.Descriptor instead.
-func (StoryStepKind) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use DiagnosisStepKind.Descriptor instead.
+func (DiagnosisStepKind) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{5}
 }
 
@@ -4899,8 +4899,8 @@ func (*PortForwardPodResponse_Data) isPortForwardPodResponse_Output() {}
 
 func (*PortForwardPodResponse_DataClosed) isPortForwardPodResponse_Output() {}
 
-// GetPodStoryRequest is the request of GetPodStory.
-type GetPodStoryRequest struct {
+// GetPodDiagnosisRequest is the request of GetPodDiagnosis.
+type GetPodDiagnosisRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. If it is empty, the namespace "default" is used.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -4912,20 +4912,20 @@ type GetPodStoryRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetPodStoryRequest) Reset() {
-	*x = GetPodStoryRequest{}
+func (x *GetPodDiagnosisRequest) Reset() {
+	*x = GetPodDiagnosisRequest{}
 	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetPodStoryRequest) String() string {
+func (x *GetPodDiagnosisRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetPodStoryRequest) ProtoMessage() {}
+func (*GetPodDiagnosisRequest) ProtoMessage() {}
 
-func (x *GetPodStoryRequest) ProtoReflect() protoreflect.Message {
+func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4937,55 +4937,55 @@ func (x *GetPodStoryRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetPodStoryRequest.ProtoReflect.Descriptor instead.
-func (*GetPodStoryRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetPodDiagnosisRequest.ProtoReflect.Descriptor instead.
+func (*GetPodDiagnosisRequest) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
 }
 
-func (x *GetPodStoryRequest) GetNamespace() string {
+func (x *GetPodDiagnosisRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
 	}
 	return ""
 }
 
-func (x *GetPodStoryRequest) GetName() string {
+func (x *GetPodDiagnosisRequest) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *GetPodStoryRequest) GetContainer() string {
+func (x *GetPodDiagnosisRequest) GetContainer() string {
 	if x != nil {
 		return x.Container
 	}
 	return ""
 }
 
-// GetPodStoryResponse is the response of GetPodStory.
-type GetPodStoryResponse struct {
+// GetPodDiagnosisResponse is the response of GetPodDiagnosis.
+type GetPodDiagnosisResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The diagnosis.
-	Story         *PodStory `protobuf:"bytes,1,opt,name=story,proto3" json:"story,omitempty"`
+	Diagnosis     *PodDiagnosis `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetPodStoryResponse) Reset() {
-	*x = GetPodStoryResponse{}
+func (x *GetPodDiagnosisResponse) Reset() {
+	*x = GetPodDiagnosisResponse{}
 	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetPodStoryResponse) String() string {
+func (x *GetPodDiagnosisResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetPodStoryResponse) ProtoMessage() {}
+func (*GetPodDiagnosisResponse) ProtoMessage() {}
 
-func (x *GetPodStoryResponse) ProtoReflect() protoreflect.Message {
+func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4997,31 +4997,31 @@ func (x *GetPodStoryResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetPodStoryResponse.ProtoReflect.Descriptor instead.
-func (*GetPodStoryResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetPodDiagnosisResponse.ProtoReflect.Descriptor instead.
+func (*GetPodDiagnosisResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
 }
 
-func (x *GetPodStoryResponse) GetStory() *PodStory {
+func (x *GetPodDiagnosisResponse) GetDiagnosis() *PodDiagnosis {
 	if x != nil {
-		return x.Story
+		return x.Diagnosis
 	}
 	return nil
 }
 
-// PodStory is a diagnosis that explains how a pod reached its current state. "muster why" prints it.
-type PodStory struct {
+// PodDiagnosis is a diagnosis that explains how a pod reached its current state. "muster why" prints it.
+type PodDiagnosis struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The node to which the pod is bound, or empty.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The category of the diagnosis.
-	Kind StoryKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.StoryKind" json:"kind,omitempty"`
+	Kind DiagnosisKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.DiagnosisKind" json:"kind,omitempty"`
 	// A one-sentence summary.
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
 	// The timeline of what happened to the pod. It has up to 64 entries, oldest first.
-	Steps []*StoryStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
+	Steps []*DiagnosisStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
 	// Notes for the user about the limits of the diagnosis, for example that the agent was unreachable.
 	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
 	// Whether the diagnosis includes data from the pod's agent.
@@ -5034,20 +5034,20 @@ type PodStory struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PodStory) Reset() {
-	*x = PodStory{}
+func (x *PodDiagnosis) Reset() {
+	*x = PodDiagnosis{}
 	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PodStory) String() string {
+func (x *PodDiagnosis) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PodStory) ProtoMessage() {}
+func (*PodDiagnosis) ProtoMessage() {}
 
-func (x *PodStory) ProtoReflect() protoreflect.Message {
+func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5059,82 +5059,82 @@ func (x *PodStory) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PodStory.ProtoReflect.Descriptor instead.
-func (*PodStory) Descriptor() ([]byte, []int) {
+// Deprecated: Use PodDiagnosis.ProtoReflect.Descriptor instead.
+func (*PodDiagnosis) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
 }
 
-func (x *PodStory) GetPod() *ObjectReference {
+func (x *PodDiagnosis) GetPod() *ObjectReference {
 	if x != nil {
 		return x.Pod
 	}
 	return nil
 }
 
-func (x *PodStory) GetNode() string {
+func (x *PodDiagnosis) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *PodStory) GetKind() StoryKind {
+func (x *PodDiagnosis) GetKind() DiagnosisKind {
 	if x != nil {
 		return x.Kind
 	}
-	return StoryKind_STORY_KIND_UNSPECIFIED
+	return DiagnosisKind_DIAGNOSIS_KIND_UNSPECIFIED
 }
 
-func (x *PodStory) GetSummary() string {
+func (x *PodDiagnosis) GetSummary() string {
 	if x != nil {
 		return x.Summary
 	}
 	return ""
 }
 
-func (x *PodStory) GetSteps() []*StoryStep {
+func (x *PodDiagnosis) GetSteps() []*DiagnosisStep {
 	if x != nil {
 		return x.Steps
 	}
 	return nil
 }
 
-func (x *PodStory) GetNotes() []string {
+func (x *PodDiagnosis) GetNotes() []string {
 	if x != nil {
 		return x.Notes
 	}
 	return nil
 }
 
-func (x *PodStory) GetFromAgent() bool {
+func (x *PodDiagnosis) GetFromAgent() bool {
 	if x != nil {
 		return x.FromAgent
 	}
 	return false
 }
 
-func (x *PodStory) GetTime() *timestamppb.Timestamp {
+func (x *PodDiagnosis) GetTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Time
 	}
 	return nil
 }
 
-func (x *PodStory) GetSince() *timestamppb.Timestamp {
+func (x *PodDiagnosis) GetSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Since
 	}
 	return nil
 }
 
-// StoryStep is an entry in the timeline of a diagnosis.
-type StoryStep struct {
+// DiagnosisStep is an entry in the timeline of a diagnosis.
+type DiagnosisStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the step happened, or unset if unknown. If the step concerns a container or probe, the time comes from the
 	// node's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The category of the step.
-	Kind StoryStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.StoryStepKind" json:"kind,omitempty"`
+	Kind DiagnosisStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.DiagnosisStepKind" json:"kind,omitempty"`
 	// The container's name. It is empty if this timeline entry concerns the whole pod.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
 	// A one-sentence description.
@@ -5152,20 +5152,20 @@ type StoryStep struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *StoryStep) Reset() {
-	*x = StoryStep{}
+func (x *DiagnosisStep) Reset() {
+	*x = DiagnosisStep{}
 	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *StoryStep) String() string {
+func (x *DiagnosisStep) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*StoryStep) ProtoMessage() {}
+func (*DiagnosisStep) ProtoMessage() {}
 
-func (x *StoryStep) ProtoReflect() protoreflect.Message {
+func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5177,61 +5177,61 @@ func (x *StoryStep) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use StoryStep.ProtoReflect.Descriptor instead.
-func (*StoryStep) Descriptor() ([]byte, []int) {
+// Deprecated: Use DiagnosisStep.ProtoReflect.Descriptor instead.
+func (*DiagnosisStep) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
 }
 
-func (x *StoryStep) GetTime() *timestamppb.Timestamp {
+func (x *DiagnosisStep) GetTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Time
 	}
 	return nil
 }
 
-func (x *StoryStep) GetKind() StoryStepKind {
+func (x *DiagnosisStep) GetKind() DiagnosisStepKind {
 	if x != nil {
 		return x.Kind
 	}
-	return StoryStepKind_STORY_STEP_KIND_UNSPECIFIED
+	return DiagnosisStepKind_DIAGNOSIS_STEP_KIND_UNSPECIFIED
 }
 
-func (x *StoryStep) GetContainer() string {
+func (x *DiagnosisStep) GetContainer() string {
 	if x != nil {
 		return x.Container
 	}
 	return ""
 }
 
-func (x *StoryStep) GetText() string {
+func (x *DiagnosisStep) GetText() string {
 	if x != nil {
 		return x.Text
 	}
 	return ""
 }
 
-func (x *StoryStep) GetAttempt() *ProbeAttempt {
+func (x *DiagnosisStep) GetAttempt() *ProbeAttempt {
 	if x != nil {
 		return x.Attempt
 	}
 	return nil
 }
 
-func (x *StoryStep) GetTerminated() *ContainerTerminated {
+func (x *DiagnosisStep) GetTerminated() *ContainerTerminated {
 	if x != nil {
 		return x.Terminated
 	}
 	return nil
 }
 
-func (x *StoryStep) GetPhase() string {
+func (x *DiagnosisStep) GetPhase() string {
 	if x != nil {
 		return x.Phase
 	}
 	return ""
 }
 
-func (x *StoryStep) GetDuration() *durationpb.Duration {
+func (x *DiagnosisStep) GetDuration() *durationpb.Duration {
 	if x != nil {
 		return x.Duration
 	}
@@ -5584,27 +5584,27 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x12!\n" +
 	"\vdata_closed\x18\x03 \x01(\bH\x00R\n" +
 	"dataClosedB\b\n" +
-	"\x06output\"d\n" +
-	"\x12GetPodStoryRequest\x12\x1c\n" +
+	"\x06output\"h\n" +
+	"\x16GetPodDiagnosisRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
-	"\tcontainer\x18\x03 \x01(\tR\tcontainer\"@\n" +
-	"\x13GetPodStoryResponse\x12)\n" +
-	"\x05story\x18\x01 \x01(\v2\x13.muster.v1.PodStoryR\x05story\"\xd3\x02\n" +
-	"\bPodStory\x12,\n" +
+	"\tcontainer\x18\x03 \x01(\tR\tcontainer\"P\n" +
+	"\x17GetPodDiagnosisResponse\x125\n" +
+	"\tdiagnosis\x18\x01 \x01(\v2\x17.muster.v1.PodDiagnosisR\tdiagnosis\"\xdf\x02\n" +
+	"\fPodDiagnosis\x12,\n" +
 	"\x03pod\x18\x01 \x01(\v2\x1a.muster.v1.ObjectReferenceR\x03pod\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.StoryKindR\x04kind\x12\x18\n" +
-	"\asummary\x18\x04 \x01(\tR\asummary\x12*\n" +
-	"\x05steps\x18\x05 \x03(\v2\x14.muster.v1.StoryStepR\x05steps\x12\x14\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12,\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x18.muster.v1.DiagnosisKindR\x04kind\x12\x18\n" +
+	"\asummary\x18\x04 \x01(\tR\asummary\x12.\n" +
+	"\x05steps\x18\x05 \x03(\v2\x18.muster.v1.DiagnosisStepR\x05steps\x12\x14\n" +
 	"\x05notes\x18\x06 \x03(\tR\x05notes\x12\x1d\n" +
 	"\n" +
 	"from_agent\x18\a \x01(\bR\tfromAgent\x12.\n" +
 	"\x04time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xdb\x02\n" +
-	"\tStoryStep\x12.\n" +
-	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12,\n" +
-	"\x04kind\x18\x02 \x01(\x0e2\x18.muster.v1.StoryStepKindR\x04kind\x12\x1c\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe3\x02\n" +
+	"\rDiagnosisStep\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x1c.muster.v1.DiagnosisStepKindR\x04kind\x12\x1c\n" +
 	"\tcontainer\x18\x03 \x01(\tR\tcontainer\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x121\n" +
 	"\aattempt\x18\x05 \x01(\v2\x17.muster.v1.ProbeAttemptR\aattempt\x12>\n" +
@@ -5633,37 +5633,37 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fEVICTION_DELETE\x10\x01\x12\x11\n" +
 	"\rEVICTION_MOVE\x10\x02\x12\x16\n" +
-	"\x12EVICTION_UNDER_WAY\x10\x03*\xf6\x02\n" +
-	"\tStoryKind\x12\x1a\n" +
-	"\x16STORY_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
-	"\x12STORY_KIND_HEALTHY\x10\x01\x12\x16\n" +
-	"\x12STORY_KIND_PENDING\x10\x02\x12\x17\n" +
-	"\x13STORY_KIND_STARTING\x10\x03\x12\x17\n" +
-	"\x13STORY_KIND_LIVENESS\x10\x04\x12\x16\n" +
-	"\x12STORY_KIND_STARTUP\x10\x05\x12\x19\n" +
-	"\x15STORY_KIND_OOM_KILLED\x10\x06\x12\x16\n" +
-	"\x12STORY_KIND_CRASHED\x10\a\x12\x13\n" +
-	"\x0fSTORY_KIND_HOOK\x10\b\x12\x16\n" +
-	"\x12STORY_KIND_STOPPED\x10\t\x12\x14\n" +
-	"\x10STORY_KIND_MOVED\x10\n" +
-	"\x12\x16\n" +
-	"\x12STORY_KIND_UNREADY\x10\v\x12\x13\n" +
-	"\x0fSTORY_KIND_NODE\x10\f\x12\x17\n" +
-	"\x13STORY_KIND_DELETING\x10\r\x12\x17\n" +
-	"\x13STORY_KIND_FINISHED\x10\x0e*\xc9\x02\n" +
-	"\rStoryStepKind\x12\x1f\n" +
-	"\x1bSTORY_STEP_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
-	"\x17STORY_STEP_KIND_STARTED\x10\x01\x12\x1b\n" +
-	"\x17STORY_STEP_KIND_ATTEMPT\x10\x02\x12\x18\n" +
-	"\x14STORY_STEP_KIND_KILL\x10\x03\x12\x19\n" +
-	"\x15STORY_STEP_KIND_ENDED\x10\x04\x12\x1a\n" +
-	"\x16STORY_STEP_KIND_OUTPUT\x10\x05\x12\x1b\n" +
-	"\x17STORY_STEP_KIND_BACKOFF\x10\x06\x12\x19\n" +
-	"\x15STORY_STEP_KIND_PHASE\x10\a\x12\x1c\n" +
-	"\x18STORY_STEP_KIND_STANDING\x10\b\x12\x19\n" +
-	"\x15STORY_STEP_KIND_ASKED\x10\t\x12\x1b\n" +
-	"\x17STORY_STEP_KIND_VERDICT\x10\n" +
-	"2\xf8\x06\n" +
+	"\x12EVICTION_UNDER_WAY\x10\x03*\xb6\x03\n" +
+	"\rDiagnosisKind\x12\x1e\n" +
+	"\x1aDIAGNOSIS_KIND_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_HEALTHY\x10\x01\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_PENDING\x10\x02\x12\x1b\n" +
+	"\x17DIAGNOSIS_KIND_STARTING\x10\x03\x12\x1b\n" +
+	"\x17DIAGNOSIS_KIND_LIVENESS\x10\x04\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_STARTUP\x10\x05\x12\x1d\n" +
+	"\x19DIAGNOSIS_KIND_OOM_KILLED\x10\x06\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_CRASHED\x10\a\x12\x17\n" +
+	"\x13DIAGNOSIS_KIND_HOOK\x10\b\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_STOPPED\x10\t\x12\x18\n" +
+	"\x14DIAGNOSIS_KIND_MOVED\x10\n" +
+	"\x12\x1a\n" +
+	"\x16DIAGNOSIS_KIND_UNREADY\x10\v\x12\x17\n" +
+	"\x13DIAGNOSIS_KIND_NODE\x10\f\x12\x1b\n" +
+	"\x17DIAGNOSIS_KIND_DELETING\x10\r\x12\x1b\n" +
+	"\x17DIAGNOSIS_KIND_FINISHED\x10\x0e*\xfa\x02\n" +
+	"\x11DiagnosisStepKind\x12#\n" +
+	"\x1fDIAGNOSIS_STEP_KIND_UNSPECIFIED\x10\x00\x12\x1f\n" +
+	"\x1bDIAGNOSIS_STEP_KIND_STARTED\x10\x01\x12\x1f\n" +
+	"\x1bDIAGNOSIS_STEP_KIND_ATTEMPT\x10\x02\x12\x1c\n" +
+	"\x18DIAGNOSIS_STEP_KIND_KILL\x10\x03\x12\x1d\n" +
+	"\x19DIAGNOSIS_STEP_KIND_ENDED\x10\x04\x12\x1e\n" +
+	"\x1aDIAGNOSIS_STEP_KIND_OUTPUT\x10\x05\x12\x1f\n" +
+	"\x1bDIAGNOSIS_STEP_KIND_BACKOFF\x10\x06\x12\x1d\n" +
+	"\x19DIAGNOSIS_STEP_KIND_PHASE\x10\a\x12\x1d\n" +
+	"\x19DIAGNOSIS_STEP_KIND_STATE\x10\b\x12!\n" +
+	"\x1dDIAGNOSIS_STEP_KIND_REQUESTED\x10\t\x12\x1f\n" +
+	"\x1bDIAGNOSIS_STEP_KIND_VERDICT\x10\n" +
+	"2\x84\a\n" +
 	"\n" +
 	"PodService\x12=\n" +
 	"\x06GetPod\x12\x18.muster.v1.GetPodRequest\x1a\x19.muster.v1.GetPodResponse\x12C\n" +
@@ -5676,8 +5676,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\vReadPodLogs\x12\x1d.muster.v1.ReadPodLogsRequest\x1a\x1e.muster.v1.ReadPodLogsResponse0\x01\x12D\n" +
 	"\aExecPod\x12\x19.muster.v1.ExecPodRequest\x1a\x1a.muster.v1.ExecPodResponse(\x010\x01\x12C\n" +
 	"\bEvictPod\x12\x1a.muster.v1.EvictPodRequest\x1a\x1b.muster.v1.EvictPodResponse\x12Y\n" +
-	"\x0ePortForwardPod\x12 .muster.v1.PortForwardPodRequest\x1a!.muster.v1.PortForwardPodResponse(\x010\x01\x12L\n" +
-	"\vGetPodStory\x12\x1d.muster.v1.GetPodStoryRequest\x1a\x1e.muster.v1.GetPodStoryResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x0ePortForwardPod\x12 .muster.v1.PortForwardPodRequest\x1a!.muster.v1.PortForwardPodResponse(\x010\x01\x12X\n" +
+	"\x0fGetPodDiagnosis\x12!.muster.v1.GetPodDiagnosisRequest\x1a\".muster.v1.GetPodDiagnosisResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_pod_proto_rawDescOnce sync.Once
@@ -5698,8 +5698,8 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(RestartPolicy)(0),               // 1: muster.v1.RestartPolicy
 	(PodPhase)(0),                    // 2: muster.v1.PodPhase
 	(Eviction)(0),                    // 3: muster.v1.Eviction
-	(StoryKind)(0),                   // 4: muster.v1.StoryKind
-	(StoryStepKind)(0),               // 5: muster.v1.StoryStepKind
+	(DiagnosisKind)(0),               // 4: muster.v1.DiagnosisKind
+	(DiagnosisStepKind)(0),           // 5: muster.v1.DiagnosisStepKind
 	(*Pod)(nil),                      // 6: muster.v1.Pod
 	(*PodSpec)(nil),                  // 7: muster.v1.PodSpec
 	(*DnsConfig)(nil),                // 8: muster.v1.DnsConfig
@@ -5755,10 +5755,10 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(*PortForwardStart)(nil),         // 58: muster.v1.PortForwardStart
 	(*PortForwardPodRequest)(nil),    // 59: muster.v1.PortForwardPodRequest
 	(*PortForwardPodResponse)(nil),   // 60: muster.v1.PortForwardPodResponse
-	(*GetPodStoryRequest)(nil),       // 61: muster.v1.GetPodStoryRequest
-	(*GetPodStoryResponse)(nil),      // 62: muster.v1.GetPodStoryResponse
-	(*PodStory)(nil),                 // 63: muster.v1.PodStory
-	(*StoryStep)(nil),                // 64: muster.v1.StoryStep
+	(*GetPodDiagnosisRequest)(nil),   // 61: muster.v1.GetPodDiagnosisRequest
+	(*GetPodDiagnosisResponse)(nil),  // 62: muster.v1.GetPodDiagnosisResponse
+	(*PodDiagnosis)(nil),             // 63: muster.v1.PodDiagnosis
+	(*DiagnosisStep)(nil),            // 64: muster.v1.DiagnosisStep
 	nil,                              // 65: muster.v1.PodSpec.NodeSelectorEntry
 	(*ObjectMeta)(nil),               // 66: muster.v1.ObjectMeta
 	(*durationpb.Duration)(nil),      // 67: google.protobuf.Duration
@@ -5853,17 +5853,17 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	6,   // 74: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
 	3,   // 75: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
 	58,  // 76: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	63,  // 77: muster.v1.GetPodStoryResponse.story:type_name -> muster.v1.PodStory
-	78,  // 78: muster.v1.PodStory.pod:type_name -> muster.v1.ObjectReference
-	4,   // 79: muster.v1.PodStory.kind:type_name -> muster.v1.StoryKind
-	64,  // 80: muster.v1.PodStory.steps:type_name -> muster.v1.StoryStep
-	75,  // 81: muster.v1.PodStory.time:type_name -> google.protobuf.Timestamp
-	75,  // 82: muster.v1.PodStory.since:type_name -> google.protobuf.Timestamp
-	75,  // 83: muster.v1.StoryStep.time:type_name -> google.protobuf.Timestamp
-	5,   // 84: muster.v1.StoryStep.kind:type_name -> muster.v1.StoryStepKind
-	79,  // 85: muster.v1.StoryStep.attempt:type_name -> muster.v1.ProbeAttempt
-	34,  // 86: muster.v1.StoryStep.terminated:type_name -> muster.v1.ContainerTerminated
-	67,  // 87: muster.v1.StoryStep.duration:type_name -> google.protobuf.Duration
+	63,  // 77: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	78,  // 78: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	4,   // 79: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	64,  // 80: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	75,  // 81: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	75,  // 82: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	75,  // 83: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	5,   // 84: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	79,  // 85: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	34,  // 86: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	67,  // 87: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
 	35,  // 88: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
 	38,  // 89: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
 	40,  // 90: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
@@ -5875,7 +5875,7 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	54,  // 96: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
 	56,  // 97: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
 	59,  // 98: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	61,  // 99: muster.v1.PodService.GetPodStory:input_type -> muster.v1.GetPodStoryRequest
+	61,  // 99: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
 	36,  // 100: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
 	39,  // 101: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
 	41,  // 102: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
@@ -5887,7 +5887,7 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	55,  // 108: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
 	57,  // 109: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
 	60,  // 110: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	62,  // 111: muster.v1.PodService.GetPodStory:output_type -> muster.v1.GetPodStoryResponse
+	62,  // 111: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
 	100, // [100:112] is the sub-list for method output_type
 	88,  // [88:100] is the sub-list for method input_type
 	88,  // [88:88] is the sub-list for extension type_name

@@ -19,18 +19,18 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PodService_GetPod_FullMethodName         = "/muster.v1.PodService/GetPod"
-	PodService_ListPods_FullMethodName       = "/muster.v1.PodService/ListPods"
-	PodService_WatchPods_FullMethodName      = "/muster.v1.PodService/WatchPods"
-	PodService_CreatePod_FullMethodName      = "/muster.v1.PodService/CreatePod"
-	PodService_UpdatePod_FullMethodName      = "/muster.v1.PodService/UpdatePod"
-	PodService_DeletePod_FullMethodName      = "/muster.v1.PodService/DeletePod"
-	PodService_MovePod_FullMethodName        = "/muster.v1.PodService/MovePod"
-	PodService_ReadPodLogs_FullMethodName    = "/muster.v1.PodService/ReadPodLogs"
-	PodService_ExecPod_FullMethodName        = "/muster.v1.PodService/ExecPod"
-	PodService_EvictPod_FullMethodName       = "/muster.v1.PodService/EvictPod"
-	PodService_PortForwardPod_FullMethodName = "/muster.v1.PodService/PortForwardPod"
-	PodService_GetPodStory_FullMethodName    = "/muster.v1.PodService/GetPodStory"
+	PodService_GetPod_FullMethodName          = "/muster.v1.PodService/GetPod"
+	PodService_ListPods_FullMethodName        = "/muster.v1.PodService/ListPods"
+	PodService_WatchPods_FullMethodName       = "/muster.v1.PodService/WatchPods"
+	PodService_CreatePod_FullMethodName       = "/muster.v1.PodService/CreatePod"
+	PodService_UpdatePod_FullMethodName       = "/muster.v1.PodService/UpdatePod"
+	PodService_DeletePod_FullMethodName       = "/muster.v1.PodService/DeletePod"
+	PodService_MovePod_FullMethodName         = "/muster.v1.PodService/MovePod"
+	PodService_ReadPodLogs_FullMethodName     = "/muster.v1.PodService/ReadPodLogs"
+	PodService_ExecPod_FullMethodName         = "/muster.v1.PodService/ExecPod"
+	PodService_EvictPod_FullMethodName        = "/muster.v1.PodService/EvictPod"
+	PodService_PortForwardPod_FullMethodName  = "/muster.v1.PodService/PortForwardPod"
+	PodService_GetPodDiagnosis_FullMethodName = "/muster.v1.PodService/GetPodDiagnosis"
 )
 
 // PodServiceClient is the client API for PodService service.
@@ -82,7 +82,7 @@ type PodServiceClient interface {
 	PortForwardPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse], error)
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
 	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
-	GetPodStory(ctx context.Context, in *GetPodStoryRequest, opts ...grpc.CallOption) (*GetPodStoryResponse, error)
+	GetPodDiagnosis(ctx context.Context, in *GetPodDiagnosisRequest, opts ...grpc.CallOption) (*GetPodDiagnosisResponse, error)
 }
 
 type podServiceClient struct {
@@ -227,10 +227,10 @@ func (c *podServiceClient) PortForwardPod(ctx context.Context, opts ...grpc.Call
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type PodService_PortForwardPodClient = grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse]
 
-func (c *podServiceClient) GetPodStory(ctx context.Context, in *GetPodStoryRequest, opts ...grpc.CallOption) (*GetPodStoryResponse, error) {
+func (c *podServiceClient) GetPodDiagnosis(ctx context.Context, in *GetPodDiagnosisRequest, opts ...grpc.CallOption) (*GetPodDiagnosisResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetPodStoryResponse)
-	err := c.cc.Invoke(ctx, PodService_GetPodStory_FullMethodName, in, out, cOpts...)
+	out := new(GetPodDiagnosisResponse)
+	err := c.cc.Invoke(ctx, PodService_GetPodDiagnosis_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -286,7 +286,7 @@ type PodServiceServer interface {
 	PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error
 	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
 	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
-	GetPodStory(context.Context, *GetPodStoryRequest) (*GetPodStoryResponse, error)
+	GetPodDiagnosis(context.Context, *GetPodDiagnosisRequest) (*GetPodDiagnosisResponse, error)
 	mustEmbedUnimplementedPodServiceServer()
 }
 
@@ -330,8 +330,8 @@ func (UnimplementedPodServiceServer) EvictPod(context.Context, *EvictPodRequest)
 func (UnimplementedPodServiceServer) PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error {
 	return status.Error(codes.Unimplemented, "method PortForwardPod not implemented")
 }
-func (UnimplementedPodServiceServer) GetPodStory(context.Context, *GetPodStoryRequest) (*GetPodStoryResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetPodStory not implemented")
+func (UnimplementedPodServiceServer) GetPodDiagnosis(context.Context, *GetPodDiagnosisRequest) (*GetPodDiagnosisResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetPodDiagnosis not implemented")
 }
 func (UnimplementedPodServiceServer) mustEmbedUnimplementedPodServiceServer() {}
 func (UnimplementedPodServiceServer) testEmbeddedByValue()                    {}
@@ -516,20 +516,20 @@ func _PodService_PortForwardPod_Handler(srv interface{}, stream grpc.ServerStrea
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type PodService_PortForwardPodServer = grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]
 
-func _PodService_GetPodStory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetPodStoryRequest)
+func _PodService_GetPodDiagnosis_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetPodDiagnosisRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PodServiceServer).GetPodStory(ctx, in)
+		return srv.(PodServiceServer).GetPodDiagnosis(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PodService_GetPodStory_FullMethodName,
+		FullMethod: PodService_GetPodDiagnosis_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PodServiceServer).GetPodStory(ctx, req.(*GetPodStoryRequest))
+		return srv.(PodServiceServer).GetPodDiagnosis(ctx, req.(*GetPodDiagnosisRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -570,8 +570,8 @@ var PodService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PodService_EvictPod_Handler,
 		},
 		{
-			MethodName: "GetPodStory",
-			Handler:    _PodService_GetPodStory_Handler,
+			MethodName: "GetPodDiagnosis",
+			Handler:    _PodService_GetPodDiagnosis_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -34,8 +34,8 @@ type Binding struct {
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// Why the pod is on this node: "scheduled", or the ID of the failover that moved it here.
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The ID of the agent's data directory (NodeFacts.instance) at the time when the pod was bound.
-	Instance string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The ID of the agent's data directory (NodeInfo.data_dir_id) at the time when the pod was bound.
+	DataDirId string `protobuf:"bytes,5,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// The UID of the pod's owner, or empty if the pod has no owner.
 	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -100,9 +100,9 @@ func (x *Binding) GetCause() string {
 	return ""
 }
 
-func (x *Binding) GetInstance() string {
+func (x *Binding) GetDataDirId() string {
 	if x != nil {
-		return x.Instance
+		return x.DataDirId
 	}
 	return ""
 }
@@ -114,7 +114,7 @@ func (x *Binding) GetOwner() string {
 	return ""
 }
 
-// Stop is a stored request to stop a pod. The pod's agent confirms it by setting HeldStatus.stopped.
+// Stop is a stored request to stop a pod. The pod's agent confirms it by setting ReportedStatus.stopped.
 type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
@@ -169,8 +169,8 @@ func (x *Stop) GetReason() string {
 	return ""
 }
 
-// HeldStatus is the status that an agent reported for one binding of a pod.
-type HeldStatus struct {
+// ReportedStatus is the status that an agent reported for one binding of a pod.
+type ReportedStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -184,20 +184,20 @@ type HeldStatus struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HeldStatus) Reset() {
-	*x = HeldStatus{}
+func (x *ReportedStatus) Reset() {
+	*x = ReportedStatus{}
 	mi := &file_muster_v1_records_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HeldStatus) String() string {
+func (x *ReportedStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HeldStatus) ProtoMessage() {}
+func (*ReportedStatus) ProtoMessage() {}
 
-func (x *HeldStatus) ProtoReflect() protoreflect.Message {
+func (x *ReportedStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_records_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -209,33 +209,33 @@ func (x *HeldStatus) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HeldStatus.ProtoReflect.Descriptor instead.
-func (*HeldStatus) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReportedStatus.ProtoReflect.Descriptor instead.
+func (*ReportedStatus) Descriptor() ([]byte, []int) {
 	return file_muster_v1_records_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *HeldStatus) GetUid() string {
+func (x *ReportedStatus) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *HeldStatus) GetEpoch() int64 {
+func (x *ReportedStatus) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *HeldStatus) GetStopped() bool {
+func (x *ReportedStatus) GetStopped() bool {
 	if x != nil {
 		return x.Stopped
 	}
 	return false
 }
 
-func (x *HeldStatus) GetStatus() *PodStatus {
+func (x *ReportedStatus) GetStatus() *PodStatus {
 	if x != nil {
 		return x.Status
 	}
@@ -676,19 +676,18 @@ var File_muster_v1_records_proto protoreflect.FileDescriptor
 
 const file_muster_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xa7\x01\n" +
+	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xab\x01\n" +
 	"\aBinding\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
 	"\x05class\x18\x03 \x01(\x0e2\x18.muster.v1.FailoverClassR\x05class\x12\x14\n" +
-	"\x05cause\x18\x04 \x01(\tR\x05cause\x12\x1a\n" +
-	"\binstance\x18\x05 \x01(\tR\binstance\x12\x14\n" +
+	"\x05cause\x18\x04 \x01(\tR\x05cause\x12\x1e\n" +
+	"\vdata_dir_id\x18\x05 \x01(\tR\tdataDirId\x12\x14\n" +
 	"\x05owner\x18\x06 \x01(\tR\x05owner\"4\n" +
 	"\x04Stop\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"|\n" +
-	"\n" +
-	"HeldStatus\x12\x10\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x80\x01\n" +
+	"\x0eReportedStatus\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
 	"\astopped\x18\x03 \x01(\bR\astopped\x12,\n" +
@@ -741,7 +740,7 @@ var file_muster_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_muster_v1_records_proto_goTypes = []any{
 	(*Binding)(nil),               // 0: muster.v1.Binding
 	(*Stop)(nil),                  // 1: muster.v1.Stop
-	(*HeldStatus)(nil),            // 2: muster.v1.HeldStatus
+	(*ReportedStatus)(nil),        // 2: muster.v1.ReportedStatus
 	(*ProbeRecord)(nil),           // 3: muster.v1.ProbeRecord
 	(*Leadership)(nil),            // 4: muster.v1.Leadership
 	(*NodeNetwork)(nil),           // 5: muster.v1.NodeNetwork
@@ -756,7 +755,7 @@ var file_muster_v1_records_proto_goTypes = []any{
 }
 var file_muster_v1_records_proto_depIdxs = []int32{
 	9,  // 0: muster.v1.Binding.class:type_name -> muster.v1.FailoverClass
-	10, // 1: muster.v1.HeldStatus.status:type_name -> muster.v1.PodStatus
+	10, // 1: muster.v1.ReportedStatus.status:type_name -> muster.v1.PodStatus
 	11, // 2: muster.v1.ProbeRecord.changes:type_name -> muster.v1.VerdictChange
 	9,  // 3: muster.v1.Failover.class:type_name -> muster.v1.FailoverClass
 	12, // 4: muster.v1.Failover.time:type_name -> google.protobuf.Timestamp

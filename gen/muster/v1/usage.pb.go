@@ -347,12 +347,12 @@ func (x *NodeUsage) GetProbes() *ProbeLateness {
 type ProbeLateness struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of attempts that started.
-	Begun int64 `protobuf:"varint,1,opt,name=begun,proto3" json:"begun,omitempty"`
+	Started int64 `protobuf:"varint,1,opt,name=started,proto3" json:"started,omitempty"`
 	// The number of attempts that started late. An attempt is late if its delay exceeds 500 ms and also exceeds a tenth
 	// of the probe's period.
 	Late int64 `protobuf:"varint,2,opt,name=late,proto3" json:"late,omitempty"`
 	// The longest delay between an attempt's scheduled time and its start.
-	Most *durationpb.Duration `protobuf:"bytes,3,opt,name=most,proto3" json:"most,omitempty"`
+	Max *durationpb.Duration `protobuf:"bytes,3,opt,name=max,proto3" json:"max,omitempty"`
 	// True if the agent cannot keep up with the probe schedule. Probes then run less often, but skipped attempts never
 	// count as failures.
 	Overloaded    bool `protobuf:"varint,4,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
@@ -390,9 +390,9 @@ func (*ProbeLateness) Descriptor() ([]byte, []int) {
 	return file_muster_v1_usage_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *ProbeLateness) GetBegun() int64 {
+func (x *ProbeLateness) GetStarted() int64 {
 	if x != nil {
-		return x.Begun
+		return x.Started
 	}
 	return 0
 }
@@ -404,9 +404,9 @@ func (x *ProbeLateness) GetLate() int64 {
 	return 0
 }
 
-func (x *ProbeLateness) GetMost() *durationpb.Duration {
+func (x *ProbeLateness) GetMax() *durationpb.Duration {
 	if x != nil {
-		return x.Most
+		return x.Max
 	}
 	return nil
 }
@@ -945,11 +945,11 @@ const file_muster_v1_usage_proto_rawDesc = "" +
 	"\x04pods\x18\x06 \x01(\x05R\x04pods\x12&\n" +
 	"\x05agent\x18\a \x01(\v2\x10.muster.v1.UsageR\x05agent\x122\n" +
 	"\vsupervisors\x18\b \x01(\v2\x10.muster.v1.UsageR\vsupervisors\x120\n" +
-	"\x06probes\x18\t \x01(\v2\x18.muster.v1.ProbeLatenessR\x06probes\"\x88\x01\n" +
-	"\rProbeLateness\x12\x14\n" +
-	"\x05begun\x18\x01 \x01(\x03R\x05begun\x12\x12\n" +
-	"\x04late\x18\x02 \x01(\x03R\x04late\x12-\n" +
-	"\x04most\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04most\x12\x1e\n" +
+	"\x06probes\x18\t \x01(\v2\x18.muster.v1.ProbeLatenessR\x06probes\"\x8a\x01\n" +
+	"\rProbeLateness\x12\x18\n" +
+	"\astarted\x18\x01 \x01(\x03R\astarted\x12\x12\n" +
+	"\x04late\x18\x02 \x01(\x03R\x04late\x12+\n" +
+	"\x03max\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03max\x12\x1e\n" +
 	"\n" +
 	"overloaded\x18\x04 \x01(\bR\n" +
 	"overloaded\"\xdf\x03\n" +
@@ -1047,7 +1047,7 @@ var file_muster_v1_usage_proto_depIdxs = []int32{
 	0,  // 10: muster.v1.NodeUsage.agent:type_name -> muster.v1.Usage
 	0,  // 11: muster.v1.NodeUsage.supervisors:type_name -> muster.v1.Usage
 	4,  // 12: muster.v1.NodeUsage.probes:type_name -> muster.v1.ProbeLateness
-	14, // 13: muster.v1.ProbeLateness.most:type_name -> google.protobuf.Duration
+	14, // 13: muster.v1.ProbeLateness.max:type_name -> google.protobuf.Duration
 	12, // 14: muster.v1.ProbeUsage.pod:type_name -> muster.v1.ObjectReference
 	16, // 15: muster.v1.ProbeUsage.kind:type_name -> muster.v1.ProbeKind
 	14, // 16: muster.v1.ProbeUsage.cpu_per_attempt:type_name -> google.protobuf.Duration

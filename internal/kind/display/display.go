@@ -112,11 +112,11 @@ func Labels(labels map[string]string) []string {
 	return terms
 }
 
-// RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "holding" while it defers restarts.
+// RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "deferring" while it defers restarts.
 func RestartLimiter(d *musterv1.Deployment) string {
 	for _, c := range d.GetStatus().GetConditions() {
-		if c.GetType() == "RestartsHeld" && c.GetStatus() == string(spec.ConditionTrue) {
-			return "holding"
+		if c.GetType() == "RestartsDeferred" && c.GetStatus() == string(spec.ConditionTrue) {
+			return "deferring"
 		}
 	}
 	if _, on := RestartLimit(d); !on {

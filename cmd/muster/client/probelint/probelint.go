@@ -86,7 +86,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	}
 	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) &&
 		timeToFail(c.Liveness) <= timeToFail(c.Readiness) {
-		l.add(c, at+".livenessProbe", "same-question",
+		l.add(c, at+".livenessProbe", "liveness-equals-readiness",
 			"liveness and readiness use the same check, and readiness does not fail first: an unready container is restarted",
 			"use a simpler liveness check, or raise its failureThreshold")
 	}
@@ -138,7 +138,7 @@ func (l *linter) liveness(at string, c *spec.Container) {
 		where, _, _ := strings.Cut(p.HTTP.Path, "?")
 		for part := range strings.SplitSeq(where, "/") {
 			if slices.Contains(dependencies, strings.ToLower(part)) {
-				l.add(c, at+".httpGet.path", "liveness-asks-dependencies",
+				l.add(c, at+".httpGet.path", "liveness-checks-dependencies",
 					fmt.Sprintf("%q seems to check dependencies: if one of them is down, all replicas are restarted", p.HTTP.Path),
 					"use a path that checks only the process; check dependencies in the readinessProbe")
 				break
@@ -239,7 +239,7 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 			", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}
 	if m.LimitShare > maxCPUShare {
-		l.add(c, at, "dear", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare),
+		l.add(c, at, "expensive-probe", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare),
 			"use a cheaper handler or a longer period")
 	}
 }

@@ -41,10 +41,10 @@ func TestRules(t *testing.T) {
 			p.Spec.InitContainers = []spec.Container{{Name: "i", RestartPolicy: spec.RestartAlways}}
 		}, []string{"no-liveness"}},
 		"same liveness and readiness check": {
-			func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/healthz") }, []string{"same-question"},
+			func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/healthz") }, []string{"liveness-equals-readiness"},
 		},
 		"different liveness and readiness checks": {func(p *spec.Pod) { p.Spec.Containers[0].Readiness = get("/ready") }, nil},
-		"liveness uses a readiness path":          {live(get("/api/readyz?verbose")), []string{"liveness-asks-dependencies"}},
+		"liveness uses a readiness path":          {live(get("/api/readyz?verbose")), []string{"liveness-checks-dependencies"}},
 		"keyword inside a longer word":            {live(get("/already/dbx")), nil},
 		"liveness elsewhere": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "10.0.0.1" })), []string{"liveness-elsewhere"},
@@ -117,7 +117,7 @@ func TestRulesForRunningPods(t *testing.T) {
 	}) {
 		got = append(got, f.Rule)
 	}
-	if want := []string{"needs-credentials", "dear"}; !slices.Equal(got, want) {
+	if want := []string{"needs-credentials", "expensive-probe"}; !slices.Equal(got, want) {
 		t.Errorf("found %v, want %v", got, want)
 	}
 }

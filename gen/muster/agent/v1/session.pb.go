@@ -268,8 +268,8 @@ type ConnectRequest struct {
 	//	*ConnectRequest_Bye
 	//	*ConnectRequest_Usage
 	//	*ConnectRequest_Restarts
-	//	*ConnectRequest_Holdings
-	//	*ConnectRequest_Facts
+	//	*ConnectRequest_LocalPods
+	//	*ConnectRequest_Info
 	Message       isConnectRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -375,19 +375,19 @@ func (x *ConnectRequest) GetRestarts() *RestartBatch {
 	return nil
 }
 
-func (x *ConnectRequest) GetHoldings() *Holdings {
+func (x *ConnectRequest) GetLocalPods() *LocalPods {
 	if x != nil {
-		if x, ok := x.Message.(*ConnectRequest_Holdings); ok {
-			return x.Holdings
+		if x, ok := x.Message.(*ConnectRequest_LocalPods); ok {
+			return x.LocalPods
 		}
 	}
 	return nil
 }
 
-func (x *ConnectRequest) GetFacts() *v1.NodeFacts {
+func (x *ConnectRequest) GetInfo() *v1.NodeInfo {
 	if x != nil {
-		if x, ok := x.Message.(*ConnectRequest_Facts); ok {
-			return x.Facts
+		if x, ok := x.Message.(*ConnectRequest_Info); ok {
+			return x.Info
 		}
 	}
 	return nil
@@ -432,14 +432,14 @@ type ConnectRequest_Restarts struct {
 	Restarts *RestartBatch `protobuf:"bytes,30,opt,name=restarts,proto3,oneof"`
 }
 
-type ConnectRequest_Holdings struct {
-	// The pods that are present on the node. They are sent once, immediately after Welcome, if Welcome.ask_holdings is set.
-	Holdings *Holdings `protobuf:"bytes,40,opt,name=holdings,proto3,oneof"`
+type ConnectRequest_LocalPods struct {
+	// The pods that are present on the node. They are sent once, immediately after Welcome, if Welcome.ask_local_pods is set.
+	LocalPods *LocalPods `protobuf:"bytes,40,opt,name=local_pods,json=localPods,proto3,oneof"`
 }
 
-type ConnectRequest_Facts struct {
+type ConnectRequest_Info struct {
 	// Updated node info. It is sent only if Welcome.takes_facts is set.
-	Facts *v1.NodeFacts `protobuf:"bytes,41,opt,name=facts,proto3,oneof"`
+	Info *v1.NodeInfo `protobuf:"bytes,41,opt,name=info,proto3,oneof"`
 }
 
 func (*ConnectRequest_Hello) isConnectRequest_Message() {}
@@ -456,33 +456,33 @@ func (*ConnectRequest_Usage) isConnectRequest_Message() {}
 
 func (*ConnectRequest_Restarts) isConnectRequest_Message() {}
 
-func (*ConnectRequest_Holdings) isConnectRequest_Message() {}
+func (*ConnectRequest_LocalPods) isConnectRequest_Message() {}
 
-func (*ConnectRequest_Facts) isConnectRequest_Message() {}
+func (*ConnectRequest_Info) isConnectRequest_Message() {}
 
-// Holdings lists the pods that are present on a node. The agent sends it after receiving the Welcome message.
-type Holdings struct {
+// LocalPods lists the pods that are present on a node. The agent sends it after receiving the Welcome message.
+type LocalPods struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 5,000 pods, in no particular order.
-	All           []*Holding `protobuf:"bytes,1,rep,name=all,proto3" json:"all,omitempty"`
+	Pods          []*LocalPod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Holdings) Reset() {
-	*x = Holdings{}
+func (x *LocalPods) Reset() {
+	*x = LocalPods{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Holdings) String() string {
+func (x *LocalPods) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Holdings) ProtoMessage() {}
+func (*LocalPods) ProtoMessage() {}
 
-func (x *Holdings) ProtoReflect() protoreflect.Message {
+func (x *LocalPods) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -494,20 +494,20 @@ func (x *Holdings) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Holdings.ProtoReflect.Descriptor instead.
-func (*Holdings) Descriptor() ([]byte, []int) {
+// Deprecated: Use LocalPods.ProtoReflect.Descriptor instead.
+func (*LocalPods) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Holdings) GetAll() []*Holding {
+func (x *LocalPods) GetPods() []*LocalPod {
 	if x != nil {
-		return x.All
+		return x.Pods
 	}
 	return nil
 }
 
-// Holding is a pod that is present on a node.
-type Holding struct {
+// LocalPod is a pod that is present on a node.
+type LocalPod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -522,20 +522,20 @@ type Holding struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Holding) Reset() {
-	*x = Holding{}
+func (x *LocalPod) Reset() {
+	*x = LocalPod{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Holding) String() string {
+func (x *LocalPod) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Holding) ProtoMessage() {}
+func (*LocalPod) ProtoMessage() {}
 
-func (x *Holding) ProtoReflect() protoreflect.Message {
+func (x *LocalPod) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -547,33 +547,33 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Holding.ProtoReflect.Descriptor instead.
-func (*Holding) Descriptor() ([]byte, []int) {
+// Deprecated: Use LocalPod.ProtoReflect.Descriptor instead.
+func (*LocalPod) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Holding) GetUid() string {
+func (x *LocalPod) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *Holding) GetEpoch() int64 {
+func (x *LocalPod) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *Holding) GetLive() bool {
+func (x *LocalPod) GetLive() bool {
 	if x != nil {
 		return x.Live
 	}
 	return false
 }
 
-func (x *Holding) GetFinal() bool {
+func (x *LocalPod) GetFinal() bool {
 	if x != nil {
 		return x.Final
 	}
@@ -586,7 +586,7 @@ type Hello struct {
 	// The node's name, which must match the certificate.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The ID that was generated when the agent's data directory was created.
-	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	DataDirId string `protobuf:"bytes,2,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	// The session number. It must increase with each new session that the agent opens with the same data directory.
@@ -594,11 +594,11 @@ type Hello struct {
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// Information about the node.
-	Facts *v1.NodeFacts `protobuf:"bytes,6,opt,name=facts,proto3" json:"facts,omitempty"`
+	Info *v1.NodeInfo `protobuf:"bytes,6,opt,name=info,proto3" json:"info,omitempty"`
 	// The highest Welcome.generation that the agent has seen, or 0. The generation increases with every restore from a
 	// snapshot. A coordinator with a lower generation has outdated data, and rejects the session.
 	Generation int64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Whether the agent supports the Holdings message.
+	// Whether the agent supports the LocalPods message.
 	SaysHoldings bool `protobuf:"varint,8,opt,name=says_holdings,json=saysHoldings,proto3" json:"says_holdings,omitempty"`
 	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
@@ -646,9 +646,9 @@ func (x *Hello) GetNode() string {
 	return ""
 }
 
-func (x *Hello) GetInstance() string {
+func (x *Hello) GetDataDirId() string {
 	if x != nil {
-		return x.Instance
+		return x.DataDirId
 	}
 	return ""
 }
@@ -674,9 +674,9 @@ func (x *Hello) GetVersion() string {
 	return ""
 }
 
-func (x *Hello) GetFacts() *v1.NodeFacts {
+func (x *Hello) GetInfo() *v1.NodeInfo {
 	if x != nil {
-		return x.Facts
+		return x.Info
 	}
 	return nil
 }
@@ -713,7 +713,7 @@ func (x *Hello) GetMachine() string {
 type StatusBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The statuses, each identified by pod UID and epoch.
-	Statuses []*v1.HeldStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
+	Statuses []*v1.ReportedStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
 	// True if the agent has now reported all of its pods in this session. Pods that were not reported are not running on
 	// the node.
 	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
@@ -751,7 +751,7 @@ func (*StatusBatch) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *StatusBatch) GetStatuses() []*v1.HeldStatus {
+func (x *StatusBatch) GetStatuses() []*v1.ReportedStatus {
 	if x != nil {
 		return x.Statuses
 	}
@@ -1220,7 +1220,7 @@ type ConnectResponse struct {
 	//	*ConnectResponse_Network
 	//	*ConnectResponse_Services
 	//	*ConnectResponse_Configs
-	//	*ConnectResponse_RestartGuards
+	//	*ConnectResponse_RestartPermits
 	//	*ConnectResponse_StandbyImages
 	Message       isConnectResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
@@ -1327,10 +1327,10 @@ func (x *ConnectResponse) GetConfigs() *Configs {
 	return nil
 }
 
-func (x *ConnectResponse) GetRestartGuards() *RestartGuards {
+func (x *ConnectResponse) GetRestartPermits() *RestartPermits {
 	if x != nil {
-		if x, ok := x.Message.(*ConnectResponse_RestartGuards); ok {
-			return x.RestartGuards
+		if x, ok := x.Message.(*ConnectResponse_RestartPermits); ok {
+			return x.RestartPermits
 		}
 	}
 	return nil
@@ -1384,9 +1384,9 @@ type ConnectResponse_Configs struct {
 	Configs *Configs `protobuf:"bytes,7,opt,name=configs,proto3,oneof"`
 }
 
-type ConnectResponse_RestartGuards struct {
+type ConnectResponse_RestartPermits struct {
 	// The restart limiter's decisions.
-	RestartGuards *RestartGuards `protobuf:"bytes,30,opt,name=restart_guards,json=restartGuards,proto3,oneof"`
+	RestartPermits *RestartPermits `protobuf:"bytes,30,opt,name=restart_permits,json=restartPermits,proto3,oneof"`
 }
 
 type ConnectResponse_StandbyImages struct {
@@ -1408,7 +1408,7 @@ func (*ConnectResponse_Services) isConnectResponse_Message() {}
 
 func (*ConnectResponse_Configs) isConnectResponse_Message() {}
 
-func (*ConnectResponse_RestartGuards) isConnectResponse_Message() {}
+func (*ConnectResponse_RestartPermits) isConnectResponse_Message() {}
 
 func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 
@@ -1528,7 +1528,7 @@ func (x *StandbyImage) GetDockerConfigs() [][]byte {
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the coordinator process that grants the node's lease.
-	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Grantor string `protobuf:"bytes,1,opt,name=grantor,proto3" json:"grantor,omitempty"`
 	// How long a lease stays valid after an acknowledged renewal.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,2,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
 	// How often the agent must renew its lease.
@@ -1543,15 +1543,15 @@ type Welcome struct {
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// If true, the agent must next send the list of its pods, in a Holdings message. The coordinator sends no assignments
+	// If true, the agent must next send the list of its pods, in a LocalPods message. The coordinator sends no assignments
 	// until then.
-	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
+	AskLocalPods bool `protobuf:"varint,9,opt,name=ask_local_pods,json=askLocalPods,proto3" json:"ask_local_pods,omitempty"`
 	// The longest time that the agent sleeps while it cannot reach a coordinator. It grows with the number of nodes.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
-	// If true, the agent may send NodeFacts again when they change.
+	// If true, the agent may send NodeInfo again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
 	// Whether the coordinator supports container images. An older coordinator does not know the value "run" in
-	// NodeFacts.images, and treats it as "refuse".
+	// NodeInfo.images, and treats it as "refuse".
 	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1587,9 +1587,9 @@ func (*Welcome) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *Welcome) GetOwner() string {
+func (x *Welcome) GetGrantor() string {
 	if x != nil {
-		return x.Owner
+		return x.Grantor
 	}
 	return ""
 }
@@ -1643,9 +1643,9 @@ func (x *Welcome) GetVersion() string {
 	return ""
 }
 
-func (x *Welcome) GetAskHoldings() bool {
+func (x *Welcome) GetAskLocalPods() bool {
 	if x != nil {
-		return x.AskHoldings
+		return x.AskLocalPods
 	}
 	return false
 }
@@ -1681,7 +1681,7 @@ type Assignments struct {
 	// New and changed assignments.
 	Assignments []*Assignment `protobuf:"bytes,3,rep,name=assignments,proto3" json:"assignments,omitempty"`
 	// Removed assignments.
-	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
+	Removed []*PodRef `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
 	// If true, the agent does not stop pods that are missing from its assignments, unless they are fenced. The
@@ -1746,7 +1746,7 @@ func (x *Assignments) GetAssignments() []*Assignment {
 	return nil
 }
 
-func (x *Assignments) GetRemoved() []*HeldKey {
+func (x *Assignments) GetRemoved() []*PodRef {
 	if x != nil {
 		return x.Removed
 	}
@@ -1799,8 +1799,8 @@ type Assignment struct {
 	// If the agent has no local state for it, the agent reports it as failed and does not start it.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
 	// Whether the restart limiter applies to the pod. If true, the agent needs permission to restart the pod after a
-	// liveness failure. The permission arrives in a RestartGuards message.
-	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
+	// liveness failure. The permission arrives in a RestartPermits message.
+	LimitRestarts bool `protobuf:"varint,30,opt,name=limit_restarts,json=limitRestarts,proto3" json:"limit_restarts,omitempty"`
 	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
 	Failover bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
 	// Whether a restore gave the pod this epoch without moving it. If so, the pod keeps the emptyDir volumes of its earlier
@@ -1903,9 +1903,9 @@ func (x *Assignment) GetMayHaveStarted() bool {
 	return false
 }
 
-func (x *Assignment) GetGuarded() bool {
+func (x *Assignment) GetLimitRestarts() bool {
 	if x != nil {
-		return x.Guarded
+		return x.LimitRestarts
 	}
 	return false
 }
@@ -1924,30 +1924,30 @@ func (x *Assignment) GetRestored() bool {
 	return false
 }
 
-// RestartGuards contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
+// RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
 // restart without permission.
-type RestartGuards struct {
+type RestartPermits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
-	Pods          []*RestartGuard `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	Pods          []*RestartPermit `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RestartGuards) Reset() {
-	*x = RestartGuards{}
+func (x *RestartPermits) Reset() {
+	*x = RestartPermits{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RestartGuards) String() string {
+func (x *RestartPermits) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RestartGuards) ProtoMessage() {}
+func (*RestartPermits) ProtoMessage() {}
 
-func (x *RestartGuards) ProtoReflect() protoreflect.Message {
+func (x *RestartPermits) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1959,20 +1959,20 @@ func (x *RestartGuards) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RestartGuards.ProtoReflect.Descriptor instead.
-func (*RestartGuards) Descriptor() ([]byte, []int) {
+// Deprecated: Use RestartPermits.ProtoReflect.Descriptor instead.
+func (*RestartPermits) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *RestartGuards) GetPods() []*RestartGuard {
+func (x *RestartPermits) GetPods() []*RestartPermit {
 	if x != nil {
 		return x.Pods
 	}
 	return nil
 }
 
-// RestartGuard is the restart limiter's decision for one binding of a pod.
-type RestartGuard struct {
+// RestartPermit is the restart limiter's decision for one binding of a pod.
+type RestartPermit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -1983,7 +1983,7 @@ type RestartGuard struct {
 	// A counter that increases whenever the field "allowed" changes.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
-	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
+	Limiting bool `protobuf:"varint,5,opt,name=limiting,proto3" json:"limiting,omitempty"`
 	// How long the agent waits before it performs a deferred restart without permission. This applies only while the
 	// agent is disconnected. It then restarts one pod per Deployment in each such interval. The range is 1s to 24h, and
 	// the default is 10min.
@@ -1992,20 +1992,20 @@ type RestartGuard struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RestartGuard) Reset() {
-	*x = RestartGuard{}
+func (x *RestartPermit) Reset() {
+	*x = RestartPermit{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RestartGuard) String() string {
+func (x *RestartPermit) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RestartGuard) ProtoMessage() {}
+func (*RestartPermit) ProtoMessage() {}
 
-func (x *RestartGuard) ProtoReflect() protoreflect.Message {
+func (x *RestartPermit) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2017,47 +2017,47 @@ func (x *RestartGuard) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RestartGuard.ProtoReflect.Descriptor instead.
-func (*RestartGuard) Descriptor() ([]byte, []int) {
+// Deprecated: Use RestartPermit.ProtoReflect.Descriptor instead.
+func (*RestartPermit) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *RestartGuard) GetUid() string {
+func (x *RestartPermit) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *RestartGuard) GetEpoch() int64 {
+func (x *RestartPermit) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *RestartGuard) GetAllowed() bool {
+func (x *RestartPermit) GetAllowed() bool {
 	if x != nil {
 		return x.Allowed
 	}
 	return false
 }
 
-func (x *RestartGuard) GetVersion() uint64 {
+func (x *RestartPermit) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *RestartGuard) GetHolding() bool {
+func (x *RestartPermit) GetLimiting() bool {
 	if x != nil {
-		return x.Holding
+		return x.Limiting
 	}
 	return false
 }
 
-func (x *RestartGuard) GetReleaseAfter() *durationpb.Duration {
+func (x *RestartPermit) GetReleaseAfter() *durationpb.Duration {
 	if x != nil {
 		return x.ReleaseAfter
 	}
@@ -2069,7 +2069,7 @@ func (x *RestartGuard) GetReleaseAfter() *durationpb.Duration {
 type RestartBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
-	Words         []*RestartWord `protobuf:"bytes,1,rep,name=words,proto3" json:"words,omitempty"`
+	Reports       []*RestartReport `protobuf:"bytes,1,rep,name=reports,proto3" json:"reports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2104,26 +2104,26 @@ func (*RestartBatch) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
-func (x *RestartBatch) GetWords() []*RestartWord {
+func (x *RestartBatch) GetReports() []*RestartReport {
 	if x != nil {
-		return x.Words
+		return x.Reports
 	}
 	return nil
 }
 
-// RestartWord reports a pod's liveness failures and restarts. The agent sends it to the restart limiter.
-type RestartWord struct {
+// RestartReport reports a pod's liveness failures and restarts. The agent sends it to the restart limiter.
+type RestartReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The version of the latest RestartGuard message that the agent has applied, or 0 if there is none.
+	// The version of the latest RestartPermit message that the agent has applied, or 0 if there is none.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// Whether the agent may restart the pod. It is copied from the latest RestartGuard message that the agent has applied.
+	// Whether the agent may restart the pod. It is copied from the latest RestartPermit message that the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
-	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
+	Deferred bool `protobuf:"varint,5,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	// The time since the last restart that a liveness probe caused. It is unset if there has been no such restart.
 	RestartedAgo *durationpb.Duration `protobuf:"bytes,6,opt,name=restarted_ago,json=restartedAgo,proto3" json:"restarted_ago,omitempty"`
 	// Whether the restarted containers have passed their liveness probes again. It is false if restarted_ago is unset.
@@ -2132,20 +2132,20 @@ type RestartWord struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RestartWord) Reset() {
-	*x = RestartWord{}
+func (x *RestartReport) Reset() {
+	*x = RestartReport{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RestartWord) String() string {
+func (x *RestartReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RestartWord) ProtoMessage() {}
+func (*RestartReport) ProtoMessage() {}
 
-func (x *RestartWord) ProtoReflect() protoreflect.Message {
+func (x *RestartReport) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2157,62 +2157,62 @@ func (x *RestartWord) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RestartWord.ProtoReflect.Descriptor instead.
-func (*RestartWord) Descriptor() ([]byte, []int) {
+// Deprecated: Use RestartReport.ProtoReflect.Descriptor instead.
+func (*RestartReport) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *RestartWord) GetUid() string {
+func (x *RestartReport) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *RestartWord) GetEpoch() int64 {
+func (x *RestartReport) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *RestartWord) GetVersion() uint64 {
+func (x *RestartReport) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *RestartWord) GetAllowed() bool {
+func (x *RestartReport) GetAllowed() bool {
 	if x != nil {
 		return x.Allowed
 	}
 	return false
 }
 
-func (x *RestartWord) GetHeld() bool {
+func (x *RestartReport) GetDeferred() bool {
 	if x != nil {
-		return x.Held
+		return x.Deferred
 	}
 	return false
 }
 
-func (x *RestartWord) GetRestartedAgo() *durationpb.Duration {
+func (x *RestartReport) GetRestartedAgo() *durationpb.Duration {
 	if x != nil {
 		return x.RestartedAgo
 	}
 	return nil
 }
 
-func (x *RestartWord) GetLive() bool {
+func (x *RestartReport) GetLive() bool {
 	if x != nil {
 		return x.Live
 	}
 	return false
 }
 
-// HeldKey identifies a pod's binding by the pod's UID and the epoch.
-type HeldKey struct {
+// PodRef identifies a pod's binding by the pod's UID and the epoch.
+type PodRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -2222,20 +2222,20 @@ type HeldKey struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HeldKey) Reset() {
-	*x = HeldKey{}
+func (x *PodRef) Reset() {
+	*x = PodRef{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HeldKey) String() string {
+func (x *PodRef) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HeldKey) ProtoMessage() {}
+func (*PodRef) ProtoMessage() {}
 
-func (x *HeldKey) ProtoReflect() protoreflect.Message {
+func (x *PodRef) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2247,19 +2247,19 @@ func (x *HeldKey) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HeldKey.ProtoReflect.Descriptor instead.
-func (*HeldKey) Descriptor() ([]byte, []int) {
+// Deprecated: Use PodRef.ProtoReflect.Descriptor instead.
+func (*PodRef) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
-func (x *HeldKey) GetUid() string {
+func (x *PodRef) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *HeldKey) GetEpoch() int64 {
+func (x *PodRef) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
 	}
@@ -2270,9 +2270,9 @@ func (x *HeldKey) GetEpoch() int64 {
 type StatusAck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The bindings whose status has been stored.
-	Committed []*HeldKey `protobuf:"bytes,1,rep,name=committed,proto3" json:"committed,omitempty"`
+	Committed []*PodRef `protobuf:"bytes,1,rep,name=committed,proto3" json:"committed,omitempty"`
 	// The bindings that do not belong to this node. The agent must stop their pods.
-	NotYours      []*HeldKey `protobuf:"bytes,2,rep,name=not_yours,json=notYours,proto3" json:"not_yours,omitempty"`
+	NotYours      []*PodRef `protobuf:"bytes,2,rep,name=not_yours,json=notYours,proto3" json:"not_yours,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2307,14 +2307,14 @@ func (*StatusAck) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *StatusAck) GetCommitted() []*HeldKey {
+func (x *StatusAck) GetCommitted() []*PodRef {
 	if x != nil {
 		return x.Committed
 	}
 	return nil
 }
 
-func (x *StatusAck) GetNotYours() []*HeldKey {
+func (x *StatusAck) GetNotYours() []*PodRef {
 	if x != nil {
 		return x.NotYours
 	}
@@ -2912,7 +2912,7 @@ type Ask struct {
 	//	*Ask_Exec
 	//	*Ask_Follow
 	//	*Ask_Forward
-	//	*Ask_Evidence
+	//	*Ask_History
 	//	*Ask_Image
 	Question      isAsk_Question `protobuf_oneof:"question"`
 	unknownFields protoimpl.UnknownFields
@@ -3008,10 +3008,10 @@ func (x *Ask) GetForward() *ForwardAsk {
 	return nil
 }
 
-func (x *Ask) GetEvidence() *EvidenceAsk {
+func (x *Ask) GetHistory() *HistoryAsk {
 	if x != nil {
-		if x, ok := x.Question.(*Ask_Evidence); ok {
-			return x.Evidence
+		if x, ok := x.Question.(*Ask_History); ok {
+			return x.History
 		}
 	}
 	return nil
@@ -3056,9 +3056,9 @@ type Ask_Forward struct {
 	Forward *ForwardAsk `protobuf:"bytes,21,opt,name=forward,proto3,oneof"`
 }
 
-type Ask_Evidence struct {
+type Ask_History struct {
 	// Reads a pod's recent container terminations and probe results.
-	Evidence *EvidenceAsk `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
+	History *HistoryAsk `protobuf:"bytes,40,opt,name=history,proto3,oneof"`
 }
 
 type Ask_Image struct {
@@ -3077,7 +3077,7 @@ func (*Ask_Follow) isAsk_Question() {}
 
 func (*Ask_Forward) isAsk_Question() {}
 
-func (*Ask_Evidence) isAsk_Question() {}
+func (*Ask_History) isAsk_Question() {}
 
 func (*Ask_Image) isAsk_Question() {}
 
@@ -3202,8 +3202,8 @@ func (*ImageAsk_Import) isImageAsk_Operation() {}
 
 func (*ImageAsk_Remove) isImageAsk_Operation() {}
 
-// EvidenceAsk requests the recent history of a pod's containers.
-type EvidenceAsk struct {
+// HistoryAsk requests the recent history of a pod's containers.
+type HistoryAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -3213,20 +3213,20 @@ type EvidenceAsk struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EvidenceAsk) Reset() {
-	*x = EvidenceAsk{}
+func (x *HistoryAsk) Reset() {
+	*x = HistoryAsk{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EvidenceAsk) String() string {
+func (x *HistoryAsk) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EvidenceAsk) ProtoMessage() {}
+func (*HistoryAsk) ProtoMessage() {}
 
-func (x *EvidenceAsk) ProtoReflect() protoreflect.Message {
+func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3238,32 +3238,32 @@ func (x *EvidenceAsk) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EvidenceAsk.ProtoReflect.Descriptor instead.
-func (*EvidenceAsk) Descriptor() ([]byte, []int) {
+// Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
+func (*HistoryAsk) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
-func (x *EvidenceAsk) GetUid() string {
+func (x *HistoryAsk) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *EvidenceAsk) GetContainer() string {
+func (x *HistoryAsk) GetContainer() string {
 	if x != nil {
 		return x.Container
 	}
 	return ""
 }
 
-// ContainerEvidence is the recent history that an agent keeps of a container.
-type ContainerEvidence struct {
+// ContainerHistory is the recent history that an agent keeps of a container.
+type ContainerHistory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The container's name.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// How the container's latest instances terminated. There are at most 3 entries, oldest first.
-	Ends []*InstanceEnd `protobuf:"bytes,2,rep,name=ends,proto3" json:"ends,omitempty"`
+	Terminations []*TerminationRecord `protobuf:"bytes,2,rep,name=terminations,proto3" json:"terminations,omitempty"`
 	// When the next instance may start. It is unset if no restart is pending.
 	RestartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
 	// The restart delay that will follow the next failure. It may be 0.
@@ -3276,20 +3276,20 @@ type ContainerEvidence struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ContainerEvidence) Reset() {
-	*x = ContainerEvidence{}
+func (x *ContainerHistory) Reset() {
+	*x = ContainerHistory{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ContainerEvidence) String() string {
+func (x *ContainerHistory) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ContainerEvidence) ProtoMessage() {}
+func (*ContainerHistory) ProtoMessage() {}
 
-func (x *ContainerEvidence) ProtoReflect() protoreflect.Message {
+func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3301,55 +3301,55 @@ func (x *ContainerEvidence) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ContainerEvidence.ProtoReflect.Descriptor instead.
-func (*ContainerEvidence) Descriptor() ([]byte, []int) {
+// Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
+func (*ContainerHistory) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
-func (x *ContainerEvidence) GetContainer() string {
+func (x *ContainerHistory) GetContainer() string {
 	if x != nil {
 		return x.Container
 	}
 	return ""
 }
 
-func (x *ContainerEvidence) GetEnds() []*InstanceEnd {
+func (x *ContainerHistory) GetTerminations() []*TerminationRecord {
 	if x != nil {
-		return x.Ends
+		return x.Terminations
 	}
 	return nil
 }
 
-func (x *ContainerEvidence) GetRestartTime() *timestamppb.Timestamp {
+func (x *ContainerHistory) GetRestartTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RestartTime
 	}
 	return nil
 }
 
-func (x *ContainerEvidence) GetBackoff() *durationpb.Duration {
+func (x *ContainerHistory) GetBackoff() *durationpb.Duration {
 	if x != nil {
 		return x.Backoff
 	}
 	return nil
 }
 
-func (x *ContainerEvidence) GetResults() []*v1.ProbeAttempt {
+func (x *ContainerHistory) GetResults() []*v1.ProbeAttempt {
 	if x != nil {
 		return x.Results
 	}
 	return nil
 }
 
-func (x *ContainerEvidence) GetLog() []byte {
+func (x *ContainerHistory) GetLog() []byte {
 	if x != nil {
 		return x.Log
 	}
 	return nil
 }
 
-// InstanceEnd records how and why a container instance terminated.
-type InstanceEnd struct {
+// TerminationRecord records how and why a container instance terminated.
+type TerminationRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The instance's number, starting at 0.
 	Attempt int32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
@@ -3366,7 +3366,7 @@ type InstanceEnd struct {
 	// The grace period between SIGTERM and SIGKILL.
 	Grace *durationpb.Duration `protobuf:"bytes,7,opt,name=grace,proto3" json:"grace,omitempty"`
 	// Up to 8 attempts of the failed probe, oldest first.
-	Results []*v1.ProbeAttempt `protobuf:"bytes,8,rep,name=results,proto3" json:"results,omitempty"`
+	Attempts []*v1.ProbeAttempt `protobuf:"bytes,8,rep,name=attempts,proto3" json:"attempts,omitempty"`
 	// The last measured memory usage, or 0 if unknown.
 	MemoryBytes int64 `protobuf:"varint,9,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// When memory_bytes was measured.
@@ -3377,20 +3377,20 @@ type InstanceEnd struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *InstanceEnd) Reset() {
-	*x = InstanceEnd{}
+func (x *TerminationRecord) Reset() {
+	*x = TerminationRecord{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *InstanceEnd) String() string {
+func (x *TerminationRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*InstanceEnd) ProtoMessage() {}
+func (*TerminationRecord) ProtoMessage() {}
 
-func (x *InstanceEnd) ProtoReflect() protoreflect.Message {
+func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3402,82 +3402,82 @@ func (x *InstanceEnd) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use InstanceEnd.ProtoReflect.Descriptor instead.
-func (*InstanceEnd) Descriptor() ([]byte, []int) {
+// Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
+func (*TerminationRecord) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
-func (x *InstanceEnd) GetAttempt() int32 {
+func (x *TerminationRecord) GetAttempt() int32 {
 	if x != nil {
 		return x.Attempt
 	}
 	return 0
 }
 
-func (x *InstanceEnd) GetTerminated() *v1.ContainerTerminated {
+func (x *TerminationRecord) GetTerminated() *v1.ContainerTerminated {
 	if x != nil {
 		return x.Terminated
 	}
 	return nil
 }
 
-func (x *InstanceEnd) GetProbe() v1.ProbeKind {
+func (x *TerminationRecord) GetProbe() v1.ProbeKind {
 	if x != nil {
 		return x.Probe
 	}
 	return v1.ProbeKind(0)
 }
 
-func (x *InstanceEnd) GetHookFailed() bool {
+func (x *TerminationRecord) GetHookFailed() bool {
 	if x != nil {
 		return x.HookFailed
 	}
 	return false
 }
 
-func (x *InstanceEnd) GetWhy() string {
+func (x *TerminationRecord) GetWhy() string {
 	if x != nil {
 		return x.Why
 	}
 	return ""
 }
 
-func (x *InstanceEnd) GetStopTime() *timestamppb.Timestamp {
+func (x *TerminationRecord) GetStopTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.StopTime
 	}
 	return nil
 }
 
-func (x *InstanceEnd) GetGrace() *durationpb.Duration {
+func (x *TerminationRecord) GetGrace() *durationpb.Duration {
 	if x != nil {
 		return x.Grace
 	}
 	return nil
 }
 
-func (x *InstanceEnd) GetResults() []*v1.ProbeAttempt {
+func (x *TerminationRecord) GetAttempts() []*v1.ProbeAttempt {
 	if x != nil {
-		return x.Results
+		return x.Attempts
 	}
 	return nil
 }
 
-func (x *InstanceEnd) GetMemoryBytes() int64 {
+func (x *TerminationRecord) GetMemoryBytes() int64 {
 	if x != nil {
 		return x.MemoryBytes
 	}
 	return 0
 }
 
-func (x *InstanceEnd) GetMemoryTime() *timestamppb.Timestamp {
+func (x *TerminationRecord) GetMemoryTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.MemoryTime
 	}
 	return nil
 }
 
-func (x *InstanceEnd) GetHint() string {
+func (x *TerminationRecord) GetHint() string {
 	if x != nil {
 		return x.Hint
 	}
@@ -3880,7 +3880,7 @@ type AnswerRequest struct {
 	//	*AnswerRequest_Results
 	//	*AnswerRequest_Error
 	//	*AnswerRequest_Followed
-	//	*AnswerRequest_Evidence
+	//	*AnswerRequest_History
 	Answer        isAnswerRequest_Answer `protobuf_oneof:"answer"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3966,10 +3966,10 @@ func (x *AnswerRequest) GetFollowed() *FollowedResults {
 	return nil
 }
 
-func (x *AnswerRequest) GetEvidence() *ContainerEvidence {
+func (x *AnswerRequest) GetHistory() *ContainerHistory {
 	if x != nil {
-		if x, ok := x.Answer.(*AnswerRequest_Evidence); ok {
-			return x.Evidence
+		if x, ok := x.Answer.(*AnswerRequest_History); ok {
+			return x.History
 		}
 	}
 	return nil
@@ -3999,9 +3999,9 @@ type AnswerRequest_Followed struct {
 	Followed *FollowedResults `protobuf:"bytes,20,opt,name=followed,proto3,oneof"`
 }
 
-type AnswerRequest_Evidence struct {
+type AnswerRequest_History struct {
 	// The history of one container. Each container is sent in a separate message.
-	Evidence *ContainerEvidence `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
+	History *ContainerHistory `protobuf:"bytes,40,opt,name=history,proto3,oneof"`
 }
 
 func (*AnswerRequest_Data) isAnswerRequest_Answer() {}
@@ -4012,7 +4012,7 @@ func (*AnswerRequest_Error) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_Followed) isAnswerRequest_Answer() {}
 
-func (*AnswerRequest_Evidence) isAnswerRequest_Answer() {}
+func (*AnswerRequest_History) isAnswerRequest_Answer() {}
 
 // FollowedResults contains a pod's probe results since the previous message.
 type FollowedResults struct {
@@ -4519,7 +4519,7 @@ type RenewRequest struct {
 	// The renewal's sequence number, which starts at 1 in each session.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// Whether the agent has received the complete list of its assignments in this session.
-	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
+	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`
 	// The longest time that any fenced pod on the node can keep running if the lease is not renewed.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
@@ -4572,9 +4572,9 @@ func (x *RenewRequest) GetNumber() uint64 {
 	return 0
 }
 
-func (x *RenewRequest) GetHeld() bool {
+func (x *RenewRequest) GetSynced() bool {
 	if x != nil {
-		return x.Held
+		return x.Synced
 	}
 	return false
 }
@@ -4748,7 +4748,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x18RotateCertificateRequest\x12\x10\n" +
 	"\x03csr\x18\x01 \x01(\fR\x03csr\"=\n" +
 	"\x19RotateCertificateResponse\x12 \n" +
-	"\vcertificate\x18\x01 \x01(\fR\vcertificate\"\xfb\x03\n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\"\xfc\x03\n" +
 	"\x0eConnectRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloH\x00R\x05hello\x12:\n" +
 	"\bstatuses\x18\x02 \x01(\v2\x1c.muster.agent.v1.StatusBatchH\x00R\bstatuses\x128\n" +
@@ -4757,33 +4757,34 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x03bye\x18\x05 \x01(\v2\x14.muster.agent.v1.ByeH\x00R\x03bye\x123\n" +
 	"\x05usage\x18\n" +
 	" \x01(\v2\x1b.muster.agent.v1.UsageBatchH\x00R\x05usage\x12;\n" +
-	"\brestarts\x18\x1e \x01(\v2\x1d.muster.agent.v1.RestartBatchH\x00R\brestarts\x127\n" +
-	"\bholdings\x18( \x01(\v2\x19.muster.agent.v1.HoldingsH\x00R\bholdings\x12,\n" +
-	"\x05facts\x18) \x01(\v2\x14.muster.v1.NodeFactsH\x00R\x05factsB\t\n" +
-	"\amessage\"6\n" +
-	"\bHoldings\x12*\n" +
-	"\x03all\x18\x01 \x03(\v2\x18.muster.agent.v1.HoldingR\x03all\"[\n" +
-	"\aHolding\x12\x10\n" +
+	"\brestarts\x18\x1e \x01(\v2\x1d.muster.agent.v1.RestartBatchH\x00R\brestarts\x12;\n" +
+	"\n" +
+	"local_pods\x18( \x01(\v2\x1a.muster.agent.v1.LocalPodsH\x00R\tlocalPods\x12)\n" +
+	"\x04info\x18) \x01(\v2\x13.muster.v1.NodeInfoH\x00R\x04infoB\t\n" +
+	"\amessage\":\n" +
+	"\tLocalPods\x12-\n" +
+	"\x04pods\x18\x01 \x03(\v2\x19.muster.agent.v1.LocalPodR\x04pods\"\\\n" +
+	"\bLocalPod\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x12\n" +
 	"\x04live\x18\x03 \x01(\bR\x04live\x12\x14\n" +
-	"\x05final\x18\x04 \x01(\bR\x05final\"\xad\x02\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\"\xae\x02\n" +
 	"\x05Hello\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\x12\x17\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
+	"\vdata_dir_id\x18\x02 \x01(\tR\tdataDirId\x12\x17\n" +
 	"\aboot_id\x18\x03 \x01(\tR\x06bootId\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x03R\asession\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\tR\aversion\x12*\n" +
-	"\x05facts\x18\x06 \x01(\v2\x14.muster.v1.NodeFactsR\x05facts\x12\x1e\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\x12'\n" +
+	"\x04info\x18\x06 \x01(\v2\x13.muster.v1.NodeInfoR\x04info\x12\x1e\n" +
 	"\n" +
 	"generation\x18\a \x01(\x03R\n" +
 	"generation\x12#\n" +
 	"\rsays_holdings\x18\b \x01(\bR\fsaysHoldings\x12\x1c\n" +
 	"\tdirectory\x18\t \x01(\tR\tdirectory\x12\x18\n" +
 	"\amachine\x18\n" +
-	" \x01(\tR\amachine\"\\\n" +
-	"\vStatusBatch\x121\n" +
-	"\bstatuses\x18\x01 \x03(\v2\x15.muster.v1.HeldStatusR\bstatuses\x12\x1a\n" +
+	" \x01(\tR\amachine\"`\n" +
+	"\vStatusBatch\x125\n" +
+	"\bstatuses\x18\x01 \x03(\v2\x19.muster.v1.ReportedStatusR\bstatuses\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xab\x02\n" +
 	"\vResultBatch\x12.\n" +
 	"\x04base\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04base\x12\x16\n" +
@@ -4821,7 +4822,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\b \x03(\x04R\vmemoryBytes\x120\n" +
 	"\x06probes\x18\t \x01(\v2\x18.muster.v1.ProbeLatenessR\x06probes\":\n" +
 	"\x03Bye\x123\n" +
-	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\xb2\x04\n" +
+	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\xb5\x04\n" +
 	"\x0fConnectResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.muster.agent.v1.WelcomeH\x00R\awelcome\x12@\n" +
 	"\vassignments\x18\x02 \x01(\v2\x1c.muster.agent.v1.AssignmentsH\x00R\vassignments\x12;\n" +
@@ -4830,8 +4831,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x03ask\x18\x04 \x01(\v2\x14.muster.agent.v1.AskH\x00R\x03ask\x124\n" +
 	"\anetwork\x18\x05 \x01(\v2\x18.muster.agent.v1.NetworkH\x00R\anetwork\x127\n" +
 	"\bservices\x18\x06 \x01(\v2\x19.muster.agent.v1.ServicesH\x00R\bservices\x124\n" +
-	"\aconfigs\x18\a \x01(\v2\x18.muster.agent.v1.ConfigsH\x00R\aconfigs\x12G\n" +
-	"\x0erestart_guards\x18\x1e \x01(\v2\x1e.muster.agent.v1.RestartGuardsH\x00R\rrestartGuards\x12G\n" +
+	"\aconfigs\x18\a \x01(\v2\x18.muster.agent.v1.ConfigsH\x00R\aconfigs\x12J\n" +
+	"\x0frestart_permits\x18\x1e \x01(\v2\x1f.muster.agent.v1.RestartPermitsH\x00R\x0erestartPermits\x12G\n" +
 	"\x0estandby_images\x182 \x01(\v2\x1e.muster.agent.v1.StandbyImagesH\x00R\rstandbyImagesB\t\n" +
 	"\amessage\"F\n" +
 	"\rStandbyImages\x125\n" +
@@ -4839,9 +4840,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fStandbyImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bimage_id\x18\x02 \x01(\tR\aimageId\x12%\n" +
-	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xe6\x03\n" +
-	"\aWelcome\x12\x14\n" +
-	"\x05owner\x18\x01 \x01(\tR\x05owner\x126\n" +
+	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xed\x03\n" +
+	"\aWelcome\x12\x18\n" +
+	"\agrantor\x18\x01 \x01(\tR\agrantor\x126\n" +
 	"\tlease_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bleaseTtl\x12:\n" +
 	"\vrenew_every\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"renewEvery\x12\x1d\n" +
@@ -4853,22 +4854,22 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"gossip_key\x18\x06 \x01(\fR\tgossipKey\x12!\n" +
 	"\fgossip_seeds\x18\a \x03(\tR\vgossipSeeds\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\x12!\n" +
-	"\fask_holdings\x18\t \x01(\bR\vaskHoldings\x12I\n" +
+	"\aversion\x18\b \x01(\tR\aversion\x12$\n" +
+	"\x0eask_local_pods\x18\t \x01(\bR\faskLocalPods\x12I\n" +
 	"\x13max_reconnect_delay\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12\x1f\n" +
 	"\vtakes_facts\x18) \x01(\bR\n" +
 	"takesFacts\x12'\n" +
-	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\x88\x02\n" +
+	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\x87\x02\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
-	"\vassignments\x18\x03 \x03(\v2\x1b.muster.agent.v1.AssignmentR\vassignments\x122\n" +
-	"\aremoved\x18\x04 \x03(\v2\x18.muster.agent.v1.HeldKeyR\aremoved\x12\x12\n" +
+	"\vassignments\x18\x03 \x03(\v2\x1b.muster.agent.v1.AssignmentR\vassignments\x121\n" +
+	"\aremoved\x18\x04 \x03(\v2\x17.muster.agent.v1.PodRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
 	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
 	"\vretain_data\x18\a \x01(\bR\n" +
-	"retainData\"\xf3\x03\n" +
+	"retainData\"\x80\x04\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4880,38 +4881,38 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x12first_probe_handle\x18\x06 \x01(\rR\x10firstProbeHandle\x12E\n" +
 	"\brestarts\x18\a \x03(\v2).muster.agent.v1.Assignment.RestartsEntryR\brestarts\x12\x1a\n" +
 	"\bfinished\x18\b \x01(\bR\bfinished\x12(\n" +
-	"\x10may_have_started\x18( \x01(\bR\x0emayHaveStarted\x12\x18\n" +
-	"\aguarded\x18\x1e \x01(\bR\aguarded\x12\x1a\n" +
+	"\x10may_have_started\x18( \x01(\bR\x0emayHaveStarted\x12%\n" +
+	"\x0elimit_restarts\x18\x1e \x01(\bR\rlimitRestarts\x12\x1a\n" +
 	"\bfailover\x18\x1f \x01(\bR\bfailover\x12\x1a\n" +
 	"\brestored\x18) \x01(\bR\brestored\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"B\n" +
-	"\rRestartGuards\x121\n" +
-	"\x04pods\x18\x01 \x03(\v2\x1d.muster.agent.v1.RestartGuardR\x04pods\"\xc4\x01\n" +
-	"\fRestartGuard\x12\x10\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"D\n" +
+	"\x0eRestartPermits\x122\n" +
+	"\x04pods\x18\x01 \x03(\v2\x1e.muster.agent.v1.RestartPermitR\x04pods\"\xc7\x01\n" +
+	"\rRestartPermit\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
 	"\aallowed\x18\x03 \x01(\bR\aallowed\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x18\n" +
-	"\aholding\x18\x05 \x01(\bR\aholding\x12>\n" +
-	"\rrelease_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\freleaseAfter\"B\n" +
-	"\fRestartBatch\x122\n" +
-	"\x05words\x18\x01 \x03(\v2\x1c.muster.agent.v1.RestartWordR\x05words\"\xd1\x01\n" +
-	"\vRestartWord\x12\x10\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x1a\n" +
+	"\blimiting\x18\x05 \x01(\bR\blimiting\x12>\n" +
+	"\rrelease_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\freleaseAfter\"H\n" +
+	"\fRestartBatch\x128\n" +
+	"\areports\x18\x01 \x03(\v2\x1e.muster.agent.v1.RestartReportR\areports\"\xdb\x01\n" +
+	"\rRestartReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x18\n" +
-	"\aallowed\x18\x04 \x01(\bR\aallowed\x12\x12\n" +
-	"\x04held\x18\x05 \x01(\bR\x04held\x12>\n" +
+	"\aallowed\x18\x04 \x01(\bR\aallowed\x12\x1a\n" +
+	"\bdeferred\x18\x05 \x01(\bR\bdeferred\x12>\n" +
 	"\rrestarted_ago\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\frestartedAgo\x12\x12\n" +
-	"\x04live\x18\a \x01(\bR\x04live\"1\n" +
-	"\aHeldKey\x12\x10\n" +
+	"\x04live\x18\a \x01(\bR\x04live\"0\n" +
+	"\x06PodRef\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"z\n" +
-	"\tStatusAck\x126\n" +
-	"\tcommitted\x18\x01 \x03(\v2\x18.muster.agent.v1.HeldKeyR\tcommitted\x125\n" +
-	"\tnot_yours\x18\x02 \x03(\v2\x18.muster.agent.v1.HeldKeyR\bnotYours\"\xe9\x01\n" +
+	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"x\n" +
+	"\tStatusAck\x125\n" +
+	"\tcommitted\x18\x01 \x03(\v2\x17.muster.agent.v1.PodRefR\tcommitted\x124\n" +
+	"\tnot_yours\x18\x02 \x03(\v2\x17.muster.agent.v1.PodRefR\bnotYours\"\xe9\x01\n" +
 	"\aNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\x12!\n" +
 	"\fcluster_cidr\x18\x02 \x01(\tR\vclusterCidr\x12\x12\n" +
@@ -4953,15 +4954,15 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x98\x03\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x95\x03\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04logs\x18\x02 \x01(\v2\x18.muster.agent.v1.LogsAskH\x00R\x04logs\x127\n" +
 	"\aresults\x18\x03 \x01(\v2\x1b.muster.agent.v1.ResultsAskH\x00R\aresults\x12.\n" +
 	"\x04exec\x18\x04 \x01(\v2\x18.muster.agent.v1.ExecAskH\x00R\x04exec\x124\n" +
 	"\x06follow\x18\x14 \x01(\v2\x1a.muster.agent.v1.FollowAskH\x00R\x06follow\x127\n" +
-	"\aforward\x18\x15 \x01(\v2\x1b.muster.agent.v1.ForwardAskH\x00R\aforward\x12:\n" +
-	"\bevidence\x18( \x01(\v2\x1c.muster.agent.v1.EvidenceAskH\x00R\bevidence\x121\n" +
+	"\aforward\x18\x15 \x01(\v2\x1b.muster.agent.v1.ForwardAskH\x00R\aforward\x127\n" +
+	"\ahistory\x18( \x01(\v2\x1b.muster.agent.v1.HistoryAskH\x00R\ahistory\x121\n" +
 	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05imageB\n" +
 	"\n" +
 	"\bquestion\"w\n" +
@@ -4970,18 +4971,19 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04pull\x18\x02 \x01(\tH\x00R\x04pull\x12\x18\n" +
 	"\x06import\x18\x03 \x01(\bH\x00R\x06import\x12\x18\n" +
 	"\x06remove\x18\x04 \x01(\tH\x00R\x06removeB\v\n" +
-	"\toperation\"=\n" +
-	"\vEvidenceAsk\x12\x10\n" +
+	"\toperation\"<\n" +
+	"\n" +
+	"HistoryAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
-	"\tcontainer\x18\x02 \x01(\tR\tcontainer\"\x9c\x02\n" +
-	"\x11ContainerEvidence\x12\x1c\n" +
-	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x120\n" +
-	"\x04ends\x18\x02 \x03(\v2\x1c.muster.agent.v1.InstanceEndR\x04ends\x12=\n" +
+	"\tcontainer\x18\x02 \x01(\tR\tcontainer\"\xb1\x02\n" +
+	"\x10ContainerHistory\x12\x1c\n" +
+	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12F\n" +
+	"\fterminations\x18\x02 \x03(\v2\".muster.agent.v1.TerminationRecordR\fterminations\x12=\n" +
 	"\frestart_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\x123\n" +
 	"\abackoff\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\abackoff\x121\n" +
 	"\aresults\x18\x05 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12\x10\n" +
-	"\x03log\x18\x06 \x01(\fR\x03log\"\xd7\x03\n" +
-	"\vInstanceEnd\x12\x18\n" +
+	"\x03log\x18\x06 \x01(\fR\x03log\"\xdf\x03\n" +
+	"\x11TerminationRecord\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12>\n" +
 	"\n" +
 	"terminated\x18\x02 \x01(\v2\x1e.muster.v1.ContainerTerminatedR\n" +
@@ -4991,8 +4993,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"hookFailed\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x127\n" +
 	"\tstop_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bstopTime\x12/\n" +
-	"\x05grace\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05grace\x121\n" +
-	"\aresults\x18\b \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12!\n" +
+	"\x05grace\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05grace\x123\n" +
+	"\battempts\x18\b \x03(\v2\x17.muster.v1.ProbeAttemptR\battempts\x12!\n" +
 	"\fmemory_bytes\x18\t \x01(\x03R\vmemoryBytes\x12;\n" +
 	"\vmemory_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -5029,14 +5031,14 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\tFollowAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xb2\x02\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xaf\x02\n" +
 	"\rAnswerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x129\n" +
 	"\aresults\x18\x03 \x01(\v2\x1d.muster.agent.v1.ProbeResultsH\x00R\aresults\x124\n" +
 	"\x05error\x18\x04 \x01(\v2\x1c.muster.agent.v1.AnswerErrorH\x00R\x05error\x12>\n" +
-	"\bfollowed\x18\x14 \x01(\v2 .muster.agent.v1.FollowedResultsH\x00R\bfollowed\x12@\n" +
-	"\bevidence\x18( \x01(\v2\".muster.agent.v1.ContainerEvidenceH\x00R\bevidenceB\b\n" +
+	"\bfollowed\x18\x14 \x01(\v2 .muster.agent.v1.FollowedResultsH\x00R\bfollowed\x12=\n" +
+	"\ahistory\x18( \x01(\v2!.muster.agent.v1.ContainerHistoryH\x00R\ahistoryB\b\n" +
 	"\x06answer\"^\n" +
 	"\x0fFollowedResults\x121\n" +
 	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12\x18\n" +
@@ -5062,11 +5064,11 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fstdin_closed\x18\x02 \x01(\bH\x00R\vstdinClosed\x12-\n" +
 	"\x04size\x18\x03 \x01(\v2\x17.muster.v1.TerminalSizeH\x00R\x04sizeB\a\n" +
 	"\x05input\"\x10\n" +
-	"\x0eAnswerResponse\"\xc1\x01\n" +
+	"\x0eAnswerResponse\"\xc5\x01\n" +
 	"\fRenewRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x03R\asession\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\x123\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
+	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
 	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"T\n" +
 	"\rRenewResponse\x12\x16\n" +
@@ -5103,8 +5105,8 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*RotateCertificateRequest)(nil),  // 2: muster.agent.v1.RotateCertificateRequest
 	(*RotateCertificateResponse)(nil), // 3: muster.agent.v1.RotateCertificateResponse
 	(*ConnectRequest)(nil),            // 4: muster.agent.v1.ConnectRequest
-	(*Holdings)(nil),                  // 5: muster.agent.v1.Holdings
-	(*Holding)(nil),                   // 6: muster.agent.v1.Holding
+	(*LocalPods)(nil),                 // 5: muster.agent.v1.LocalPods
+	(*LocalPod)(nil),                  // 6: muster.agent.v1.LocalPod
 	(*Hello)(nil),                     // 7: muster.agent.v1.Hello
 	(*StatusBatch)(nil),               // 8: muster.agent.v1.StatusBatch
 	(*ResultBatch)(nil),               // 9: muster.agent.v1.ResultBatch
@@ -5118,11 +5120,11 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*Welcome)(nil),                   // 17: muster.agent.v1.Welcome
 	(*Assignments)(nil),               // 18: muster.agent.v1.Assignments
 	(*Assignment)(nil),                // 19: muster.agent.v1.Assignment
-	(*RestartGuards)(nil),             // 20: muster.agent.v1.RestartGuards
-	(*RestartGuard)(nil),              // 21: muster.agent.v1.RestartGuard
+	(*RestartPermits)(nil),            // 20: muster.agent.v1.RestartPermits
+	(*RestartPermit)(nil),             // 21: muster.agent.v1.RestartPermit
 	(*RestartBatch)(nil),              // 22: muster.agent.v1.RestartBatch
-	(*RestartWord)(nil),               // 23: muster.agent.v1.RestartWord
-	(*HeldKey)(nil),                   // 24: muster.agent.v1.HeldKey
+	(*RestartReport)(nil),             // 23: muster.agent.v1.RestartReport
+	(*PodRef)(nil),                    // 24: muster.agent.v1.PodRef
 	(*StatusAck)(nil),                 // 25: muster.agent.v1.StatusAck
 	(*Network)(nil),                   // 26: muster.agent.v1.Network
 	(*NetworkNode)(nil),               // 27: muster.agent.v1.NetworkNode
@@ -5134,9 +5136,9 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*ObjectKey)(nil),                 // 33: muster.agent.v1.ObjectKey
 	(*Ask)(nil),                       // 34: muster.agent.v1.Ask
 	(*ImageAsk)(nil),                  // 35: muster.agent.v1.ImageAsk
-	(*EvidenceAsk)(nil),               // 36: muster.agent.v1.EvidenceAsk
-	(*ContainerEvidence)(nil),         // 37: muster.agent.v1.ContainerEvidence
-	(*InstanceEnd)(nil),               // 38: muster.agent.v1.InstanceEnd
+	(*HistoryAsk)(nil),                // 36: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 37: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 38: muster.agent.v1.TerminationRecord
 	(*ForwardAsk)(nil),                // 39: muster.agent.v1.ForwardAsk
 	(*ExecAsk)(nil),                   // 40: muster.agent.v1.ExecAsk
 	(*LogsAsk)(nil),                   // 41: muster.agent.v1.LogsAsk
@@ -5155,8 +5157,8 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*ReviewTokenResponse)(nil),       // 54: muster.agent.v1.ReviewTokenResponse
 	nil,                               // 55: muster.agent.v1.Assignment.RestartsEntry
 	nil,                               // 56: muster.agent.v1.ConfigObject.DataEntry
-	(*v1.NodeFacts)(nil),              // 57: muster.v1.NodeFacts
-	(*v1.HeldStatus)(nil),             // 58: muster.v1.HeldStatus
+	(*v1.NodeInfo)(nil),               // 57: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 58: muster.v1.ReportedStatus
 	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
 	(v1.ProbeResult)(0),               // 60: muster.v1.ProbeResult
 	(*v1.ProbeAttempt)(nil),           // 61: muster.v1.ProbeAttempt
@@ -5183,11 +5185,11 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	13,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
 	12,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	22,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
-	5,   // 7: muster.agent.v1.ConnectRequest.holdings:type_name -> muster.agent.v1.Holdings
-	57,  // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
-	6,   // 9: muster.agent.v1.Holdings.all:type_name -> muster.agent.v1.Holding
-	57,  // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
-	58,  // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
+	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
+	57,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
+	57,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	58,  // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
 	59,  // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	10,  // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
 	60,  // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
@@ -5210,23 +5212,23 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	26,  // 31: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
 	28,  // 32: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
 	30,  // 33: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	20,  // 34: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
+	20,  // 34: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	15,  // 35: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	16,  // 36: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
 	64,  // 37: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
 	64,  // 38: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
 	64,  // 39: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	19,  // 40: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	24,  // 41: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
+	24,  // 41: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
 	67,  // 42: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
 	68,  // 43: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
 	55,  // 44: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	21,  // 45: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
-	64,  // 46: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
-	23,  // 47: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
-	64,  // 48: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
-	24,  // 49: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
-	24,  // 50: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
+	21,  // 45: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	64,  // 46: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	23,  // 47: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	64,  // 48: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	24,  // 49: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	24,  // 50: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	27,  // 51: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	29,  // 52: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	33,  // 53: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
@@ -5243,18 +5245,18 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	40,  // 64: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
 	43,  // 65: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
 	39,  // 66: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 67: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	36,  // 67: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
 	35,  // 68: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 69: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	59,  // 70: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 71: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	61,  // 72: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	72,  // 73: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	73,  // 74: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	59,  // 75: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 76: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	61,  // 77: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	59,  // 78: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	38,  // 69: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	59,  // 70: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 71: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	61,  // 72: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	72,  // 73: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	73,  // 74: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	59,  // 75: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 76: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	61,  // 77: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	59,  // 78: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
 	74,  // 79: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
 	64,  // 80: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
 	73,  // 81: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
@@ -5262,7 +5264,7 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	46,  // 83: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	47,  // 84: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	45,  // 85: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 86: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	37,  // 86: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
 	61,  // 87: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
 	61,  // 88: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	47,  // 89: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
@@ -5305,8 +5307,8 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectRequest_Bye)(nil),
 		(*ConnectRequest_Usage)(nil),
 		(*ConnectRequest_Restarts)(nil),
-		(*ConnectRequest_Holdings)(nil),
-		(*ConnectRequest_Facts)(nil),
+		(*ConnectRequest_LocalPods)(nil),
+		(*ConnectRequest_Info)(nil),
 	}
 	file_muster_agent_v1_session_proto_msgTypes[14].OneofWrappers = []any{
 		(*ConnectResponse_Welcome)(nil),
@@ -5316,7 +5318,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_Network)(nil),
 		(*ConnectResponse_Services)(nil),
 		(*ConnectResponse_Configs)(nil),
-		(*ConnectResponse_RestartGuards)(nil),
+		(*ConnectResponse_RestartPermits)(nil),
 		(*ConnectResponse_StandbyImages)(nil),
 	}
 	file_muster_agent_v1_session_proto_msgTypes[34].OneofWrappers = []any{
@@ -5325,7 +5327,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_Exec)(nil),
 		(*Ask_Follow)(nil),
 		(*Ask_Forward)(nil),
-		(*Ask_Evidence)(nil),
+		(*Ask_History)(nil),
 		(*Ask_Image)(nil),
 	}
 	file_muster_agent_v1_session_proto_msgTypes[35].OneofWrappers = []any{
@@ -5340,7 +5342,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
-		(*AnswerRequest_Evidence)(nil),
+		(*AnswerRequest_History)(nil),
 	}
 	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),

@@ -1,7 +1,7 @@
 # Liveness and readiness use the same check, so an overloaded container is restarted and its load moves to the others.
 apiVersion: v1
 kind: Pod
-metadata: {name: same-question}
+metadata: {name: liveness-equals-readiness}
 spec:
   containers:
   - name: main

@@ -2,7 +2,7 @@
 # stops at half of the pods: see ../two-tier-bad-liveness.yaml.
 apiVersion: v1
 kind: Pod
-metadata: {name: liveness-asks-dependencies}
+metadata: {name: liveness-checks-dependencies}
 spec:
   containers:
   - name: main

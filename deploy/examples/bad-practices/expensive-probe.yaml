@@ -1,8 +1,8 @@
 # The probe uses about 0.1 s of CPU time every 2 s, which is a quarter of the container's limit.
-# This rule needs a running pod: muster probe lint dear
+# This rule needs a running pod: muster probe lint expensive-probe
 apiVersion: v1
 kind: Pod
-metadata: {name: dear}
+metadata: {name: expensive-probe}
 spec:
   containers:
   - name: main
