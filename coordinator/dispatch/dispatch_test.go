@@ -177,9 +177,10 @@ func (w *world) connect(number int64) *agent {
 	return a
 }
 
+// send ignores io.EOF. gRPC returns it if the server has already ended the stream, and gives the reason to the next Recv.
 func (a *agent) send(m *agentv1.ConnectRequest) {
 	a.w.t.Helper()
-	if err := a.stream.Send(m); err != nil {
+	if err := a.stream.Send(m); err != nil && !errors.Is(err, io.EOF) {
 		a.w.t.Fatal(err)
 	}
 }

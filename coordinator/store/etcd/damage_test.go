@@ -88,15 +88,18 @@ func TestAMemberWhoseLogEndsBeforeItsDatabaseIsReadySoon(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Contains(log.Bytes(), []byte("the disk has lost the end")) {
-		t.Errorf("the log says %q", log.String())
-	}
 	records, _, err := s.List(t.Context())
 	if err != nil || len(records) != 50 {
 		t.Errorf("%d records, %v", len(records), err)
 	}
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: records[0].Key}}}); err != nil {
 		t.Errorf("write: %v", err)
+	}
+	if err := s.Close(); err != nil { // etcd writes to the log for as long as it runs
+		t.Fatal(err)
+	}
+	if !bytes.Contains(log.Bytes(), []byte("the disk has lost the end")) {
+		t.Errorf("the log says %q", log.String())
 	}
 }
 
