@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
@@ -247,15 +248,17 @@ func (a *Agent) buildRunner(context.Context) error {
 	if a.podNet != nil {
 		deps.PublishPorts, deps.AllowsProbeHost = a.publishPorts, a.podNet.AllowsProbeHost
 	}
-	a.runner, err = runner.New(runner.Config{
-		StateDir: a.path("state/pods"), Node: a.cfg.Node, HostIP: a.address.String(), Path: os.Getenv("PATH"),
-		RunAsUID: a.uid, RunAsGID: a.gid, AllowPrivileged: a.cfg.AllowPrivilegedPods, HostPathAllow: a.cfg.HostPathAllow,
-		HostPolicy: a.hostPolicy(), AllowCloudMetadata: a.cfg.AllowCloudMetadata, ServerStopped: machine.Stopped,
-		MusterDirs: hidden, RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, Limits: a.runtimeInfo.Limits,
-		PodNetwork: a.podNet != nil, HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
-		PodPIDs: a.cfg.PodPIDs, ProbeCPUWarning: a.cfg.ProbeCPUWarning,
+	node := podconfig.Node{
+		Name: a.cfg.Node, Path: os.Getenv("PATH"), RunAsUID: a.uid, RunAsGID: a.gid, AllowPrivileged: a.cfg.AllowPrivilegedPods,
+		HostPathAllow: a.cfg.HostPathAllow, HostPolicy: a.hostPolicy(), MusterDirs: hidden, ServerStopped: machine.Stopped,
+		RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, PodNetwork: a.podNet != nil, PodPIDs: a.cfg.PodPIDs,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
-		DNS: a.dnsAddress, Resolv: resolvConf(a.dns, a.podNet, dns.NodeResolv), ServiceLinks: a.services.names.ServiceLinks,
+		DNS: a.dnsAddress, Resolv: resolvConf(a.dns, a.podNet, dns.NodeResolv),
+	}
+	a.runner, err = runner.New(runner.Config{
+		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
+		AllowCloudMetadata: a.cfg.AllowCloudMetadata, Limits: a.runtimeInfo.Limits, ProbeCPUWarning: a.cfg.ProbeCPUWarning,
+		ServiceLinks: a.services.names.ServiceLinks,
 	}, deps)
 	return err
 }

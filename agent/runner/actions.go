@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -115,7 +116,8 @@ func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
 
 func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired) (container.Pod, error) {
 	s := &w.Pod.Spec
-	if err := r.refusePrivileges(w.Pod); err != nil {
+	cfg, err := r.builder.Sandbox(w.Pod, pe.ref)
+	if err != nil {
 		return container.Pod{}, misconfigured{err}
 	}
 	if ports := s.HostPorts(); len(ports) > 0 && r.deps.ReservedPorts != nil {
@@ -123,16 +125,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 			return container.Pod{}, misconfigured{errors.New("host " + why)}
 		}
 	}
-	cfg := container.PodConfig{
-		PodRef: pe.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
-		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork,
-		HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
-		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.podPIDs()), UserNamespace: r.userNamespace(w.Pod), Inherit: pe.restored,
-	}
-	if r.cfg.Resolv != nil {
-		cfg.Resolv = r.cfg.Resolv(w.Pod)
-	}
-	var err error
+	cfg.Inherit = pe.restored
 	if !s.HostNetwork {
 		if cfg.IP, err = r.deps.Addresses.Allocate(pe.ref.UID); err != nil {
 			return container.Pod{}, err
@@ -167,14 +160,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 
 // publish forwards the pod's host ports to the pod.
 func (r *Runner) publish(p *spec.Pod) error {
-	var ports []spec.Port
-	for _, c := range p.Spec.AllContainers() {
-		for _, port := range c.Ports {
-			if port.HostPort != 0 {
-				ports = append(ports, port)
-			}
-		}
-	}
+	ports := slices.DeleteFunc(p.Spec.Ports(), func(port spec.Port) bool { return port.HostPort == 0 })
 	switch {
 	case r.deps.PublishPorts != nil:
 		return r.deps.PublishPorts(p.UID, ports)
@@ -206,39 +192,15 @@ func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 		if o.ref.UID == pe.ref.UID || !o.active() {
 			continue
 		}
-		for _, port := range ports(p) {
-			if slices.Contains(ports(o.pod), port) {
+		for _, port := range p.Spec.Ports() {
+			if slices.ContainsFunc(o.pod.Spec.Ports(), func(other spec.Port) bool { return other.Number == port.Number }) {
 				r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
 					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses, or give pods their own networks "+
-						"(run the agent as root with --network host-gw)", port, o.pod.Key())})
+						"(run the agent as root with --network host-gw)", port.Number, o.pod.Key())})
 				return
 			}
 		}
 	}
-}
-
-func ports(p *spec.Pod) (all []int32) {
-	for _, c := range p.Spec.AllContainers() {
-		for _, port := range c.Ports {
-			all = append(all, port.Number)
-		}
-	}
-	return all
-}
-
-// failureHint returns advice about a restriction of this node that may make the container's image fail. It returns "" if no known
-// restriction applies.
-func (r *Runner) failureHint(p *spec.Pod, uid int) string {
-	switch {
-	case uid == 0 && r.cfg.Isolation == container.IsolationUser:
-		return "The container starts as root, but under a non-root agent it can't switch users or chown files: " +
-			"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
-	case !slices.ContainsFunc(ports(p), func(port int32) bool { return port < 1024 }):
-	case r.cfg.Isolation == container.IsolationUser, r.userNamespace(p) && !r.cfg.PodNetwork:
-		return "The pod shares the node's network, where it can't bind ports below 1024: " +
-			"if it failed for that reason, use a higher port or run the agent as root with --network host-gw"
-	}
-	return ""
 }
 
 // start starts a new instance of a container. If hint is not empty, show it to the user when the instance fails.
@@ -247,7 +209,8 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	ip, img := pe.seen.IP, pe.images[a.Container]
 	r.mu.Unlock()
 	sc := w.Pod.Spec.Container(a.Container)
-	cfg, skipped, err := r.containerConfig(w.Pod, pe.ref, ip, sc, img)
+	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: r.serviceLinks(w.Pod, pe.ref)}
+	cfg, skipped, err := r.builder.Container(in, sc, img)
 	if err != nil {
 		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
 	}
@@ -265,7 +228,7 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 		}
 	}
 	if img != nil {
-		hint = r.failureHint(w.Pod, cfg.UID)
+		hint = r.builder.FailureHint(w.Pod, cfg.UID)
 	}
 	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
 		if err := r.save(ctx, pe); err != nil {
@@ -275,6 +238,21 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	cfg.Attempt = a.Attempt
 	c, err = r.deps.Runtime.StartContainer(ctx, pe.ref, cfg)
 	return c, hint, err
+}
+
+// serviceLinks returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
+// the values saved at the pod's last start.
+func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	pe := r.pods[ref]
+	if pe == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
+		return nil
+	}
+	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
+		pe.serviceLinks = links
+	}
+	return pe.serviceLinks
 }
 
 // misconfigured marks an error that persists until something outside the pod changes, such as a missing ConfigMap.

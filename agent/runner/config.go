@@ -9,7 +9,7 @@
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
 // storage.go enforces storage limits, and pressure.go evicts pods from a full disk.
-// environment.go, security.go, volumes.go and image.go turn a container's spec into its configuration for the runtime.
+// Package podconfig turns a pod's spec into its configuration for the runtime.
 package runner
 
 import (
@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/datadir"
@@ -72,55 +73,19 @@ var (
 
 // Config contains the node's settings and capabilities.
 type Config struct {
+	podconfig.Node
 	// StateDir is the directory of the pod state files. New creates it if necessary.
 	StateDir string
-	// Node is the node's name.
-	Node string
 	// HostIP is the node's initial address; see SetHostIP.
 	HostIP string
-	// Path is the value of PATH in containers that run a host program instead of an image.
-	Path string
-	// RunAsUID and RunAsGID are the default user and group of containers that run a host program instead of an image. Set both to
-	// -1 to use the agent's own user.
-	RunAsUID, RunAsGID int
-	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any hostPath.
-	AllowPrivileged bool
-	// HostPathAllow lists the directories below which pods may mount a hostPath without AllowPrivileged.
-	HostPathAllow []string
-	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
-	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
-	MusterDirs func() []string
-	// ServerStopped reports whether a path in MusterDirs is the data directory of a server that does not run. Pods may run as the
-	// owner of such a directory if the node can hide it. ServerStopped may be nil.
-	ServerStopped func(dir string) bool
-	// HostPolicy restricts the containers that run a host program.
-	HostPolicy spec.HostPolicy
 	// AllowCloudMetadata lets the probes and hooks of a pod with its own network connect to spec.MetadataServices.
 	AllowCloudMetadata bool
-	// RefuseImages explains to users why this node refuses images. If it is set, containers that specify an image fail to start,
-	// even if their pod was already on the node.
-	RefuseImages string
-	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
-	Isolation string
-	// PodNetwork gives each pod a network namespace.
-	PodNetwork bool
 	// HostAddress means that all pods use the node's IP address.
 	HostAddress bool
 	// Limits means that the runtime enforces CPU and memory limits.
 	Limits bool
-	// Capacity is the node's CPU and memory. Allocatable is the part that all pods together may use. If a container has no limit for
-	// a resource, the downward API reports that part as its limit.
-	Capacity, Allocatable spec.ResourceList
-	// AllocatablePIDs is the number of processes and threads that all pods together may have.
-	AllocatablePIDs int64
-	// PodPIDs limits the number of processes and threads in a pod, up to half of AllocatablePIDs. Zero means no limit.
-	PodPIDs int64
 	// ProbeCPUWarning is the percentage of a container's CPU limit that its probes may use before a warning. Zero disables the warning.
 	ProbeCPUWarning int
-	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may be nil.
-	DNS func() string
-	// Resolv returns the content of a pod's /etc/resolv.conf, or "" to use the node's file. It may be nil.
-	Resolv func(*spec.Pod) string
 	// ServiceLinks returns the environment variables that describe the Services of a namespace, as "NAME=value". Its second
 	// result is false until a coordinator has sent the Services. The function must not block, and may be nil.
 	ServiceLinks func(namespace string) (links []string, known bool)

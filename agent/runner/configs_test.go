@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -25,8 +26,8 @@ func values(pairs ...string) map[string][]byte {
 }
 
 // sampleConfigs returns a complete set of configs, with one ConfigMap and one Secret.
-func sampleConfigs() runner.ConfigUpdate {
-	return runner.ConfigUpdate{Full: true, Values: map[spec.ConfigKey]map[string][]byte{
+func sampleConfigs() podconfig.ConfigUpdate {
+	return podconfig.ConfigUpdate{Full: true, Values: map[spec.ConfigKey]map[string][]byte{
 		configKey("ConfigMap", "cfg"): values("mode", "fast", "a.conf", "x=1\n", "MUSTER_EPOCH", "9"),
 		configKey("Secret", "db"):     values("password", "hunter2", "nul", "a\x00b"),
 	}}
@@ -125,7 +126,7 @@ func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 				if w == nil || w.Reason != "CreateContainerConfigError" || !strings.Contains(w.Message, c.want) {
 					t.Fatalf("waiting state %+v, want %q", w, c.want)
 				}
-				b.r.Configure(runner.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{
+				b.r.Configure(podconfig.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{
 					configKey("Secret", "late"): values("k", "v"), configKey("ConfigMap", "late"): values("k", "v"),
 					configKey("ConfigMap", "cfg"): values("k", "v"),
 				}})
@@ -199,7 +200,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if n := b.calls("WriteFiles"); n != writes {
 			t.Errorf("%d extra writes without a change", n-writes)
 		}
-		b.r.Configure(runner.ConfigUpdate{
+		b.r.Configure(podconfig.ConfigUpdate{
 			Values: map[spec.ConfigKey]map[string][]byte{configKey("ConfigMap", "cfg"): values("mode", "slow", "a.conf", "")},
 		})
 		p = p.Clone()
@@ -211,7 +212,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 			t.Errorf("after a change %q, want %q", got, want)
 		}
 		// If the Secret is deleted, its files stay and a warning is recorded.
-		b.r.Configure(runner.ConfigUpdate{Removed: []spec.ConfigKey{configKey("Secret", "db")}})
+		b.r.Configure(podconfig.ConfigUpdate{Removed: []spec.ConfigKey{configKey("Secret", "db")}})
 		b.settle(3 * time.Second)
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) || len(b.running()) != 1 {
 			t.Errorf("after a deletion %q", got)
@@ -224,7 +225,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		b.mu.Lock()
 		b.events = nil
 		b.mu.Unlock()
-		b.r.Configure(runner.ConfigUpdate{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
+		b.r.Configure(podconfig.ConfigUpdate{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
 		b.settle(time.Second)
 		b.fullSync(1)
 		if b.settle(time.Minute); b.hasEvent("Warning") {
@@ -250,7 +251,7 @@ func TestRecreatedSandboxGetsVolumeFiles(t *testing.T) {
 
 func TestAContainerWaitsForTheFilesThatItMounts(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
-		b.r.Configure(runner.ConfigUpdate{Full: true})
+		b.r.Configure(podconfig.ConfigUpdate{Full: true})
 		p := withFiles()
 		b.fullSync(1, fast(p, 5))
 		b.settle(time.Second)

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/lease"
 	machine "github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
@@ -233,7 +234,8 @@ func newFixture(t *testing.T) *fixture {
 		rows: map[spec.ProbeID]prober.Target{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.ProbeUsage{}, log: &lockedBuffer{}}
 	b.cfg = runner.Config{
-		StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full",
+		StateDir: b.dir + "/state", HostIP: "127.0.0.1",
+		Node: podconfig.Node{Name: "n1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"},
 	}
 	return b
 }

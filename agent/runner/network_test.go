@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -38,7 +39,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 	defer pod.Close()
 	nodePort := int32(node.Listener.Addr().(*net.TCPAddr).Port)
 	r := &Runner{
-		cfg:  Config{PodNetwork: true},
+		cfg:  Config{Node: podconfig.Node{PodNetwork: true}},
 		deps: Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
 	}
 	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{}}), attempt.New(nil)

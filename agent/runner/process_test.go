@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/datadir"
@@ -49,9 +50,8 @@ func startNode(t *testing.T, dir string) *node {
 		t.Fatal(err)
 	}
 	n := &node{events: event.New("agent", "n1")}
-	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1",
-		Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
-		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{
+	host := podconfig.Node{Name: "n1", Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1, Isolation: "full", HostPathAllow: []string{dir}}
+	n.Runner, err = runner.New(runner.Config{Node: host, StateDir: dir + "/state/pods", HostIP: "127.0.0.1"}, runner.Deps{
 		Space:   func() datadir.Space { return datadir.Space{} },
 		Runtime: runtime, ProbeReports: runner.NewProbeReports(), Addresses: addresses,
 		Prober: &fixture{rows: map[spec.ProbeID]prober.Target{}}, Events: n.events, Log: log,

@@ -28,9 +28,6 @@ const (
 	imagePoll = time.Second
 )
 
-// runsImages reports whether this node supports container images. If it does not, every container runs a command from the host.
-func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
-
 // puller contains the state of one image pull for a container.
 type puller struct {
 	r     *Runner
@@ -84,7 +81,7 @@ func (p *puller) event(kind, reason, format string, args ...any) {
 func (p *puller) ensure(ctx context.Context, urgent bool) (container.Image, error) {
 	ref, policy := p.sc.Image, p.sc.PullPolicy()
 	var missing []string
-	if p.auth, missing = p.r.pullSecrets(p.pod); len(missing) > 0 {
+	if p.auth, missing = p.r.builder.PullSecrets(p.pod); len(missing) > 0 {
 		p.event(spec.EventWarning, "FailedToRetrieveImagePullSecret",
 			"Unable to retrieve some image pull secrets (%s); attempting to pull the image may not succeed.", strings.Join(missing, ", "))
 	}
@@ -170,7 +167,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 		if p.r.deps.Failed != nil {
 			p.r.deps.Failed()
 		}
-		err = fmt.Errorf("the disk of node %s is full: %w", p.r.cfg.Node, err)
+		err = fmt.Errorf("the disk of node %s is full: %w", p.r.cfg.Node.Name, err)
 	case p.stored:
 		err = fmt.Errorf("%w (the node has this image: imagePullPolicy: IfNotPresent would use it)", err)
 	}
@@ -180,7 +177,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 // awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
 	for wake.Sleep(ctx, imagePoll) {
-		if auth, _ := p.r.pullSecrets(p.pod); !reflect.DeepEqual(auth, p.auth) {
+		if auth, _ := p.r.builder.PullSecrets(p.pod); !reflect.DeepEqual(auth, p.auth) {
 			return true
 		}
 		if !p.stored {
@@ -190,18 +187,4 @@ func (p *puller) awaitChange(ctx context.Context) bool {
 		}
 	}
 	return false
-}
-
-// pullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.
-func (r *Runner) pullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
-	for _, name := range p.Spec.ImagePullSecrets {
-		// A Secret that has not arrived yet counts as missing.
-		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
-		if config := spec.DockerConfig(values); config != nil {
-			auth = append(auth, config)
-		} else if name != "" {
-			missing = append(missing, name)
-		}
-	}
-	return auth, missing
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -16,7 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -184,7 +183,7 @@ func TestLatePullSecretEndsTheBackOff(t *testing.T) {
 		b.run(p)
 		b.wantAfter(time.Second, "ErrImagePull")
 		b.wantEvent("Warning FailedToRetrieveImagePullSecret Unable to retrieve some image pull secrets (login)")
-		b.r.Configure(runner.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
+		b.r.Configure(podconfig.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
 		b.wantAfter(2*time.Second, "repo@pulled")
 	})
 }
@@ -272,22 +271,5 @@ func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 	}
 	if _, refused := configOf(t, imagePod("app"), nil); !strings.Contains(refused, "this node does not run images") {
 		t.Errorf("without a store and a command: %q", refused)
-	}
-}
-
-func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("chown needs root")
-	}
-	dir := t.TempDir()
-	for path, want := range map[string]uint32{dir: 0, dir + "/new": container.FirstMappedID} {
-		p := imagePod("app")
-		p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: path, HostPathType: "DirectoryOrCreate"}}
-		p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
-		_, refused := configOf(t, p, func(b *fixture) { b.fake.Store, b.cfg.HostPathAllow = &imageStore{}, []string{dir} })
-		var st syscall.Stat_t
-		if err := syscall.Stat(path, &st); err != nil || refused != "" || st.Uid != want {
-			t.Errorf("%s: owner %d, want %d; %v %s", path, st.Uid, want, err, refused)
-		}
 	}
 }

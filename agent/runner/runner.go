@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -17,9 +18,10 @@ import (
 
 // Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before Run.
 type Runner struct {
-	cfg  Config
-	deps Deps
-	host atomic.Pointer[string] // the node's address
+	cfg     Config
+	deps    Deps
+	host    atomic.Pointer[string] // the node's address
+	builder podconfig.Builder
 
 	wg            sync.WaitGroup
 	startSlots    chan struct{}
@@ -31,7 +33,6 @@ type Runner struct {
 	restartsReady chan struct{} // wakes NextRestarts
 	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
-	configs      configs
 	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
 	listedOnce chan struct{}
 
@@ -149,7 +150,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
-	r.configs.values = map[spec.ConfigKey]map[string][]byte{}
+	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -374,7 +375,7 @@ func (r *Runner) blocked(pe *podEntry) bool {
 
 func (pe *podEntry) desired(r *Runner) pod.Desired {
 	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.desired(),
-		RunImages: r.runsImages(), Failover: pe.failover, Shutdown: r.shutdown}
+		RunImages: r.builder.RunsImages, Failover: pe.failover, Shutdown: r.shutdown}
 }
 
 // syncLocked runs the pod's state machine once and starts the actions of the resulting plan.
@@ -477,9 +478,9 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		}
 		pe.probes[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
-		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
-			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started,
-			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialer(pe)})
+		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
+			Ports: sc.Ports, Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running,
+			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialer(pe)})
 	}
 	for id := range gone {
 		delete(pe.probes, id)

@@ -105,7 +105,7 @@ func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 			check(used().Volumes[v.Name], e.SizeLimit, "Usage of EmptyDir volume %q exceeds the limit %q.", v.Name)
 		}
 	}
-	if limit := peak(u.spec, func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit }); limit > 0 {
+	if limit := u.spec.Peak(func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit }); limit > 0 {
 		check(used().Bytes, limit, "Pod ephemeral local storage usage exceeds the total limit of containers %s.")
 	}
 	for _, in := range r.runningInstances(u.ref) {

@@ -1,52 +1,113 @@
 package runner
 
 import (
-	"cmp"
+	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
+	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
-// volumes returns the volumes to create in the pod's sandbox. If the node has full isolation, Secrets are stored in memory.
-// Otherwise they are stored on disk.
-func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
-	secretsInMemory := r.cfg.Isolation == container.IsolationFull
-	var inMemory int64
-	for _, v := range p.Spec.Volumes {
-		if v.EmptyDir != nil && v.EmptyDir.Memory {
-			inMemory++
+// Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the background. Environment variables
+// change at the next start of a container.
+func (r *Runner) Configure(c podconfig.ConfigUpdate) {
+	r.builder.Configure(c)
+	wake.Notify(r.filesChanged)
+}
+
+// project writes the files of a volume if they have changed since the last write.
+func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
+	files, err := r.builder.Files(p, v.Files)
+	if err != nil {
+		return fmt.Errorf("volume %q: %w", v.Name, misconfigured{err})
+	}
+	r.mu.Lock()
+	now := volumeVersion{sandbox: pe.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
+	was := pe.written[v.Name]
+	r.mu.Unlock()
+	if was == now {
+		return nil
+	}
+	if err := r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if pe.written == nil {
+		pe.written = map[string]volumeVersion{}
+	}
+	pe.written[v.Name] = now
+	return nil
+}
+
+// volumeVersion identifies the content that was last written to a volume.
+type volumeVersion struct {
+	// sandbox is the creation time of the sandbox. A new sandbox starts with empty volumes, which must be written again.
+	sandbox int64
+	sum     [sha256.Size]byte
+}
+
+func sumOf(files []container.File) [sha256.Size]byte {
+	hash := sha256.New()
+	for _, f := range files {
+		hash.Write(fmt.Appendf(nil, "%q %v %d\n", f.Path, f.Mode, len(f.Data)))
+		hash.Write(f.Data)
+	}
+	return [sha256.Size]byte(hash.Sum(nil))
+}
+
+// refreshFiles rewrites the volumes of running pods whenever their sources change, until ctx ends.
+func (r *Runner) refreshFiles(ctx context.Context) {
+	for wake.Wait(ctx, r.filesChanged) {
+		type volumeOf struct {
+			pe *podEntry
+			p  *spec.Pod
+			v  *spec.Volume
+		}
+		var all []volumeOf
+		r.mu.Lock()
+		for _, pe := range r.pods {
+			if !pe.active() {
+				continue
+			}
+			for i := range pe.pod.Spec.Volumes {
+				if v := &pe.pod.Spec.Volumes[i]; v.Files != nil {
+					all = append(all, volumeOf{pe, pe.pod, v})
+				}
+			}
+		}
+		r.mu.Unlock()
+		for _, x := range all {
+			err := r.project(ctx, x.pe, x.p, x.v)
+			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, podconfig.ErrConfigsUnknown) {
+				continue
+			}
+			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the volume keeps its old files
 		}
 	}
-	for _, v := range p.Spec.Volumes {
-		if v.EmptyDir == nil && v.Files == nil {
-			continue
-		}
-		gid := -1
-		if g := p.Spec.Security.FSGroup; g != nil && r.cfg.Isolation != container.IsolationUser {
-			gid = int(*g)
-		}
-		if v.Files != nil {
-			all = append(all, container.PodVolume{Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.HasSecret(), GID: gid})
-			continue
-		}
-		size := v.EmptyDir.SizeLimit
-		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
-		// the size at the pod's limit. Without one, full volumes must leave memory for other pods: no kill frees their pages.
-		limit := cmp.Or(podLimits(&p.Spec, 0).MemoryBytes, r.cfg.Allocatable.MemoryBytes/2/max(1, inMemory))
-		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
-			size = limit
-		}
-		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: size, GID: gid})
+}
+
+// mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay avoids a false warning during
+// "muster delete -f", which may delete a ConfigMap just before the pods that use it.
+const mountWarningDelay = 2 * time.Second
+
+// warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
+func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
+	if !wake.Sleep(ctx, mountWarningDelay) {
+		return
 	}
-	return all
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
+		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+	}
 }
 
 // pruneLocked deletes the volumes and logs of the pods that have left this node. retained lists the pods that have no sandbox. Nothing
@@ -71,162 +132,4 @@ func (r *Runner) pruneLocked(retained []container.PodRef) {
 		defer r.mu.Unlock()
 		r.pruning = false
 	})
-}
-
-// mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
-// type. Pass mapped=true if the container runs in the pod's user namespace.
-func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
-	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
-	if i < 0 {
-		return container.Mount{}, fmt.Errorf("volume %q is not declared", m.Volume)
-	}
-	v := p.Spec.Volumes[i]
-	out := container.Mount{SubPath: m.SubPath, Target: filepath.Clean(m.Path), ReadOnly: m.ReadOnly}
-	switch {
-	case v.EmptyDir != nil:
-		out.Volume = v.Name
-	case v.Files != nil:
-		out.Volume, out.ReadOnly = v.Name, true
-	default:
-		var err error
-		if out.Source, out.Within, err = r.hostPath(&v, mapped); err != nil {
-			return container.Mount{}, fmt.Errorf("volume %q: hostPath %s: %w", v.Name, v.HostPath, err)
-		}
-	}
-	if r.cfg.Isolation == container.IsolationNone {
-		if m.ReadOnly {
-			return container.Mount{}, fmt.Errorf("volume %q: readOnly needs mount namespaces, which are not available on this node", v.Name)
-		}
-		if out.Source != out.Target || m.SubPath != "" {
-			return container.Mount{}, fmt.Errorf("volume %q: mounting it at %s needs mount namespaces, which are not available on this node",
-				v.Name, m.Path)
-		}
-	}
-	return out, nil
-}
-
-// fileSystem gives access either to all files of the host (hostFiles) or to one allowed directory (*os.Root). In the second case,
-// symbolic links cannot lead out of the directory.
-type fileSystem interface {
-	Stat(name string) (fs.FileInfo, error)
-	MkdirAll(name string, perm fs.FileMode) error
-	OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error)
-}
-
-type hostFiles struct{}
-
-func (hostFiles) Stat(name string) (fs.FileInfo, error)        { return os.Stat(name) }
-func (hostFiles) MkdirAll(name string, perm fs.FileMode) error { return os.MkdirAll(name, perm) }
-func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error) {
-	return os.OpenFile(name, flag, perm)
-}
-
-// hostPath checks or creates a hostPath volume. The second result is the --host-path-allow directory that contains the volume, or
-// "" if the node allows all paths. The mount must stay inside that directory.
-func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
-	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
-		return "", "", errors.New("must be an absolute path without . and ..")
-	}
-	path = filepath.Clean(v.HostPath)
-	if r.cfg.AllowPrivileged {
-		return path, "", checkHostPath(hostFiles{}, path, v.HostPathType)
-	}
-	within, name := r.allowed(path)
-	if within == "" {
-		return "", "", errors.New("not allowed on this node: needs --host-path-allow for this path, or --allow-privileged-pods")
-	}
-	if r.cfg.MusterDirs != nil {
-		for _, dir := range r.cfg.MusterDirs() {
-			if rel, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(rel) && datadir.Is(dir) {
-				return "", "", errors.New("belongs to muster, so it needs --allow-privileged-pods on this node")
-			}
-		}
-	}
-	root, err := os.OpenRoot(within)
-	if err != nil {
-		return "", "", err
-	}
-	defer root.Close()
-	_, err = root.Lstat(name)
-	created := errors.Is(err, fs.ErrNotExist)
-	if err = checkHostPath(root, name, v.HostPathType); err == nil && created && mapped {
-		err = root.Lchown(name, container.FirstMappedID, container.FirstMappedID) // give the new path to the container's root user
-	}
-	return path, within, err
-}
-
-// allowed returns the outermost --host-path-allow directory that contains the path. It also returns the path relative to that directory.
-func (r *Runner) allowed(path string) (within, name string) {
-	for _, dir := range WithResolvedPaths(r.cfg.HostPathAllow) {
-		rel, err := filepath.Rel(dir, path)
-		if err == nil && filepath.IsLocal(rel) && (within == "" || len(dir) < len(within)) {
-			within, name = dir, rel
-		}
-	}
-	return within, name
-}
-
-func checkHostPath(on fileSystem, path, kind string) error {
-	info, err := on.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		switch kind {
-		case "DirectoryOrCreate":
-			err = on.MkdirAll(path, 0o755)
-		case "FileOrCreate":
-			var f *os.File
-			if f, err = on.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644); err == nil {
-				err = f.Close()
-			}
-		}
-		if err == nil {
-			info, err = on.Stat(path)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	mode := info.Mode()
-	ok, want := true, ""
-	switch kind {
-	case "":
-	case "Directory", "DirectoryOrCreate":
-		ok, want = mode.IsDir(), "directory"
-	case "File", "FileOrCreate":
-		ok, want = mode.IsRegular(), "file"
-	case "Socket":
-		ok, want = mode&fs.ModeSocket != 0, "socket"
-	case "CharDevice":
-		ok, want = mode&fs.ModeCharDevice != 0, "character device"
-	case "BlockDevice":
-		ok, want = mode.Type() == fs.ModeDevice, "block device"
-	default:
-		return fmt.Errorf("type %s is not supported", kind)
-	}
-	if !ok {
-		return errors.New("is not a " + want)
-	}
-	return nil
-}
-
-// resolve resolves symbolic links in the longest existing prefix of path.
-func resolve(path string) string {
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		return real
-	}
-	if path == "/" {
-		return path
-	}
-	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
-}
-
-// WithResolvedPaths returns the given directories. If the path of a directory contains symbolic links, the result also includes
-// the resolved path.
-func WithResolvedPaths(allow []string) (all []string) {
-	for _, dir := range allow {
-		all = append(all, filepath.Clean(dir))
-		if real := resolve(dir); real != all[len(all)-1] {
-			all = append(all, real)
-		}
-	}
-	return all
 }

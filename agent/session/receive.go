@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -21,7 +22,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 	var set runner.Assignments
 	var parts networkParts
 	var services spec.ServiceUpdate
-	var configs runner.ConfigUpdate
+	var configs podconfig.ConfigUpdate
 	for {
 		m, err := o.stream.Recv()
 		if err != nil {
@@ -64,7 +65,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_Configs:
 			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
 				o.deps.Pods.Configure(configs)
-				configs = runner.ConfigUpdate{}
+				configs = podconfig.ConfigUpdate{}
 			}
 		case *agentv1.ConnectResponse_RestartPermits:
 			permits, err := wire.RestartPermitsFromProto(m.RestartPermits)
@@ -146,7 +147,7 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 }
 
 // mergeConfigs adds the ConfigMaps and Secrets from one message to the update u. An update may be split into several messages.
-func mergeConfigs(u *runner.ConfigUpdate, pb *agentv1.Configs) {
+func mergeConfigs(u *podconfig.ConfigUpdate, pb *agentv1.Configs) {
 	if u.Values == nil {
 		u.Values = map[spec.ConfigKey]map[string][]byte{}
 	}

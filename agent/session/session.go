@@ -27,6 +27,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/prepull"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/fence"
@@ -81,7 +82,7 @@ type Pods interface {
 	LocalPods(ctx context.Context) []spec.LocalPod
 	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 	Acked(committed, notYours []container.PodRef)
-	Configure(c runner.ConfigUpdate)
+	Configure(c podconfig.ConfigUpdate)
 	SetRestartPermits(all []spec.RestartPermit)
 	Disconnected()
 	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -128,7 +129,7 @@ func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = append(l.acked, fmt.Sprintf("%d/%d %v", session, n, ttl))
 }
 
-func (w *world) Configure(runner.ConfigUpdate) {}
+func (w *world) Configure(podconfig.ConfigUpdate) {}
 
 func (w *world) SetRestartPermits(all []spec.RestartPermit) {
 	w.mu.Lock()

@@ -316,28 +316,28 @@ func (s *PodSpec) Container(name string) *Container {
 	return nil
 }
 
-// Requests returns the pod's effective requests, as Kubernetes computes them. For each resource, this is the highest total that
-// the running containers request at any one time. An init container runs together with the sidecars that started before it. The
-// regular containers run together with all sidecars.
+// Requests returns the CPU and memory that the pod needs on its node. For each resource, this is the Peak of the containers' requests.
 func (s *PodSpec) Requests() ResourceList {
-	var sidecars, peak ResourceList
-	for i := range s.InitContainers {
-		c := &s.InitContainers[i]
-		now := sidecars.plus(c.Resources.Requests)
-		peak = ResourceList{MilliCPU: max(peak.MilliCPU, now.MilliCPU), MemoryBytes: max(peak.MemoryBytes, now.MemoryBytes)}
-		if c.Sidecar() {
-			sidecars = now
-		}
+	return ResourceList{
+		MilliCPU:    s.Peak(func(c *Container) int64 { return c.Resources.Requests.MilliCPU }),
+		MemoryBytes: s.Peak(func(c *Container) int64 { return c.Resources.Requests.MemoryBytes }),
 	}
-	sum := sidecars
-	for i := range s.Containers {
-		sum = sum.plus(s.Containers[i].Resources.Requests)
-	}
-	return ResourceList{MilliCPU: max(peak.MilliCPU, sum.MilliCPU), MemoryBytes: max(peak.MemoryBytes, sum.MemoryBytes)}
 }
 
-func (r ResourceList) plus(o ResourceList) ResourceList {
-	return ResourceList{MilliCPU: r.MilliCPU + o.MilliCPU, MemoryBytes: r.MemoryBytes + o.MemoryBytes}
+// Peak returns the largest amount of a resource that the pod's containers need at the same time. The callback returns the amount
+// for one container. Init containers run one at a time, but sidecars keep running together with all later containers.
+func (s *PodSpec) Peak(of func(*Container) int64) int64 {
+	var highest, sum int64
+	for i := range s.InitContainers {
+		c := &s.InitContainers[i]
+		if highest = max(highest, sum+of(c)); c.Sidecar() {
+			sum += of(c)
+		}
+	}
+	for i := range s.Containers {
+		sum += of(&s.Containers[i])
+	}
+	return max(highest, sum)
 }
 
 // HostPort is a port of the node.
@@ -355,6 +355,14 @@ func (s *PodSpec) HostPorts() (all []HostPort) {
 				all = append(all, HostPort{Protocol: p.Protocol, Number: p.HostPort})
 			}
 		}
+	}
+	return all
+}
+
+// Ports returns the ports that the pod's containers declare, in a new slice.
+func (s *PodSpec) Ports() (all []Port) {
+	for _, c := range s.AllContainers() {
+		all = append(all, c.Ports...)
 	}
 	return all
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/fence"
@@ -395,7 +396,7 @@ func (p *simulatedPods) count() (n int) {
 }
 
 func (p *simulatedPods) Acked([]container.PodRef, []container.PodRef) {}
-func (p *simulatedPods) Configure(runner.ConfigUpdate)                {}
+func (p *simulatedPods) Configure(podconfig.ConfigUpdate)             {}
 func (p *simulatedPods) Reopen() <-chan struct{}                      { return nil }
 
 var errSimulated = fmt.Errorf("a simulated agent runs no containers: %w", runner.ErrNotFound)

@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
@@ -99,7 +99,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 		}
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {
-				p := runner.ExpandProbe(c, kind)
+				p := podconfig.ExpandProbe(c, kind)
 				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || strings.EqualFold(r.kind, kind.String())) {
 					trials = append(trials, trial{x.ref(), pod, c, kind, p})
 				}
@@ -185,7 +185,7 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, lo
 
 // local returns the environment and directory for an exec probe. It warns about variables that only a node can resolve.
 func (o *options) local(t trial, host string) attempt.Local {
-	env, missing := runner.LocalEnvironment(t.container, o.env.Environ(), func(path string) (string, bool) {
+	env, missing := podconfig.LocalEnvironment(t.container, o.env.Environ(), func(path string) (string, bool) {
 		value, ok := map[string]string{"metadata.name": t.pod.Name, "metadata.namespace": t.pod.Namespace, "status.podIP": host}[path]
 		return value, ok
 	})

@@ -1,4 +1,4 @@
-package runner_test
+package podconfig
 
 import (
 	"cmp"
@@ -34,7 +34,7 @@ func TestContainerSecurityContextOverridesPod(t *testing.T) {
 		t.Errorf("limits %+v", cfg.Limits)
 	}
 	c.Security = spec.ContainerSecurity{Seccomp: "Unconfined", AllowPrivilegeEscalation: &yes, RunAsNonRoot: &no}
-	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); refused != "" ||
+	if cfg, refused := configOf(t, p, func(b *Builder) { b.Node.AllowPrivileged = true }); refused != "" ||
 		cfg.SeccompDefault || cfg.NoNewPrivileges {
 		t.Errorf("config %+v, %s: has a setting that the container disabled", cfg, refused)
 	}
@@ -49,7 +49,7 @@ func TestOnlyNodesThatAllowPrivilegedPodsAllowPrivilegeEscalation(t *testing.T) 
 			init.Spec.InitContainers = []spec.Container{container.Spec.Containers[0]}
 			init.Spec.InitContainers[0].Name = "init"
 			for name, p := range map[string]*spec.Pod{"container": container, "init container": init} {
-				cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = allowed })
+				cfg, refused := configOf(t, p, func(b *Builder) { b.Node.AllowPrivileged = allowed })
 				if refused != "" || cfg.NoNewPrivileges == allowed {
 					t.Errorf("%s, privileged pods allowed %v: no_new_privs is %v, %s", name, allowed, cfg.NoNewPrivileges, refused)
 				}
@@ -87,9 +87,9 @@ func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 		for _, allowed := range []bool{false, true} {
 			p := pod("u1")
 			p.Spec.Security, p.Spec.Containers[0].Security = x.pod, x.container
-			cfg, refused := configOf(t, p, func(b *fixture) {
-				b.cfg.RunAsUID, b.cfg.RunAsGID = cmp.Or(x.runAs, 65534), 65534
-				b.cfg.MusterDirs, b.cfg.AllowPrivileged = func() []string { return dirs }, allowed
+			cfg, refused := configOf(t, p, func(b *Builder) {
+				b.Node.RunAsUID, b.Node.RunAsGID = cmp.Or(x.runAs, 65534), 65534
+				b.Node.MusterDirs, b.Node.AllowPrivileged = func() []string { return dirs }, allowed
 			})
 			if want := x.want != "" && !allowed; want != (refused != "") || want && !strings.Contains(refused, x.want) {
 				t.Errorf("%s, privileged pods allowed %v: refused with %q, want %q", name, allowed, refused, x.want)
@@ -108,7 +108,7 @@ func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 		RunAsUser: &other, RunAsGroup: &group, RunAsNonRoot: true, SupplementalGroups: []int64{5}, FSGroup: &group,
 	}
 	p.Spec.Containers[0].Security.RunAsUser = &user
-	cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 })
+	cfg, refused := configOf(t, p, func(b *Builder) { b.Node.RunAsUID, b.Node.RunAsGID = 65534, 65533 })
 	if os.Geteuid() != 0 {
 		if !strings.Contains(refused, "this agent is not root") {
 			t.Errorf("refused with %q", refused)
@@ -119,12 +119,13 @@ func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 		t.Errorf("runs as %d:%d with groups %d, %s", cfg.UID, cfg.GID, cfg.Groups, refused)
 	}
 	p.Spec.Security.RunAsGroup = nil
-	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 }); refused != "" || cfg.GID != 65533 {
+	if cfg, refused := configOf(t, p, func(b *Builder) { b.Node.RunAsUID, b.Node.RunAsGID = 65534, 65533 }); refused != "" ||
+		cfg.GID != 65533 {
 		t.Errorf("a user that this machine does not know runs in group %d, want that of --run-as; %s", cfg.GID, refused)
 	}
 	p.Spec.Containers[0].Security.RunAsUser = new(int64)
 	if _, refused := configOf(t, p,
-		func(b *fixture) { b.cfg.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
+		func(b *Builder) { b.Node.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
 		t.Errorf("user 0 is refused with %q", refused)
 	}
 }
@@ -138,9 +139,9 @@ func TestOwnerOfAStoppedServerIsRefusedOnlyIfItsDirectoryCannotBeHidden(t *testi
 		t.Fatal(err)
 	}
 	for isolation, want := range map[string]bool{"full": false, "none": true} {
-		cfg, refused := configOf(t, pod("u1"), func(b *fixture) {
-			b.cfg.RunAsUID, b.cfg.RunAsGID, b.cfg.Isolation = 65534, 65534, isolation
-			b.cfg.MusterDirs, b.cfg.ServerStopped = func() []string { return []string{dir} }, func(string) bool { return true }
+		cfg, refused := configOf(t, pod("u1"), func(b *Builder) {
+			b.Node.RunAsUID, b.Node.RunAsGID, b.Node.Isolation = 65534, 65534, isolation
+			b.Node.MusterDirs, b.Node.ServerStopped = func() []string { return []string{dir} }, func(string) bool { return true }
 		})
 		if (refused != "") != want || !want && !slices.Contains(cfg.Hidden, dir) {
 			t.Errorf("isolation %s: refused with %q, hides %q", isolation, refused, cfg.Hidden)
@@ -153,7 +154,7 @@ func TestAgentEnforcesItsPolicyForHostPrograms(t *testing.T) {
 	p := pod("u1")
 	p.Spec.Security.SupplementalGroups = []int64{42}
 	for want, policy := range map[string]spec.HostPolicy{"--host-group-allow": {Groups: []int64{1}}, "--require-image": {RequireImage: true}} {
-		if _, refused := configOf(t, p, func(b *fixture) { b.cfg.HostPolicy = policy }); !strings.Contains(refused, want) {
+		if _, refused := configOf(t, p, func(b *Builder) { b.Node.HostPolicy = policy }); !strings.Contains(refused, want) {
 			t.Errorf("refused with %q, want %s", refused, want)
 		}
 	}

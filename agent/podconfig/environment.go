@@ -1,113 +1,29 @@
-package runner
+package podconfig
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
 )
 
 // reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// containerConfig builds the runtime configuration of a container. The image is nil if the container runs a host command. The
-// second result lists the envFrom keys that cannot be used as environment variables. Errors are shown to users.
-func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
-	cfg container.ContainerConfig, skipped []string, err error,
-) {
-	if sc.Image != "" && r.cfg.RefuseImages != "" {
-		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
-	}
-	// Check the privileges again, because the agent's settings may have changed since the sandbox was created. For example, the
-	// agent may now run commands directly on the host instead of inside images. A container that runs as root would then be root
-	// on the host.
-	if err := r.refusePrivileges(p); err != nil {
-		return cfg, nil, err
-	}
-	limits, requests := sc.Resources.Limits, sc.Resources.Requests
-	cfg = container.ContainerConfig{
-		Name: sc.Name, WorkingDir: sc.WorkingDir, OOMScoreAdj: oomScoreAdj(&p.Spec, sc, r.cfg.Capacity.MemoryBytes),
-		Limits:                 container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes},
-		TerminationMessagePath: path.Join("/", cmp.Or(sc.TerminationMessagePath, spec.DefaultTerminationMessagePath)),
-		FallbackToLogs:         sc.TerminationMessagePolicy == spec.TerminationMessageFallbackToLogs,
-	}
-	if sc.StopSignal != "" {
-		if cfg.StopSignal, err = spec.ParseSignal(sc.StopSignal); err != nil {
-			return cfg, nil, fmt.Errorf("lifecycle.stopSignal: %w", err)
-		}
-	}
-	env := newEnvironment("MUSTER_POD_DIR=" + container.PodDirInImage)
-	if img == nil {
-		dirs := r.deps.Runtime.Dirs(ref)
-		env = newEnvironment("PATH="+r.cfg.Path, "HOME="+dirs.Home, "TMPDIR="+dirs.Tmp, "MUSTER_POD_DIR="+dirs.Pod)
-	}
-	if skipped, err = r.variables(p, ref, ip, sc, env); err != nil {
-		return cfg, nil, err
-	}
-	cfg.Env = env.list
-	for _, a := range slices.Concat(sc.Command, sc.Args) {
-		cfg.Argv = append(cfg.Argv, expand(a, env.get))
-	}
-	if err := r.applySecurity(p, sc, &cfg); err != nil {
-		return cfg, nil, err
-	}
-	if img == nil {
-		err = r.applyHost(&cfg, p, sc)
-	} else {
-		cfg.Image = img.ID
-		err = applyImage(&cfg, p, sc, &img.Config)
-	}
-	mapped := img != nil && r.userNamespace(p)
-	if err == nil && mapped {
-		err = refuseUnmapped(&cfg)
-	}
-	if err != nil {
-		return cfg, nil, err
-	}
-	for _, m := range sc.Mounts {
-		mount, err := r.mount(p, m, mapped)
-		if err != nil {
-			return cfg, nil, err
-		}
-		cfg.Mounts = append(cfg.Mounts, mount)
-	}
-	return cfg, skipped, nil
-}
-
-// applyHost completes cfg for a container that runs a host command instead of an image.
-func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container) error {
-	if len(sc.Command) == 0 {
-		return errors.New("no command, and this node does not run images: set command, or start the agent with --images run")
-	}
-	if what := r.cfg.HostPolicy.Refusal(p.Spec.RunAs(), r.runsImages()); what != "" {
-		return errors.New("this node refuses " + what)
-	}
-	env := newEnvironment("HOSTNAME=" + hostname(p))
-	env.add(cfg.Env...)
-	cfg.Env, cfg.WorkingDir = env.list, cmp.Or(cfg.WorkingDir, "/")
-	return r.applyHostUser(cfg, &p.Spec.Security, &sc.Security)
-}
-
-func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name) }
-
 // variables adds the environment variables that $(NAME) can refer to, and returns the envFrom keys that it skipped. Later sources
 // override earlier ones, in this order: Service links, envFrom, the MUSTER_ variables, and the container's env.
-func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, env *environment) ([]string, error) {
-	env.add(r.serviceLinks(p, ref)...)
-	skipped, err := r.envFrom(p, sc, env)
+func (b *Builder) variables(p Pod, sc *spec.Container, env *environment) ([]string, error) {
+	env.add(p.ServiceLinks...)
+	skipped, err := b.envFrom(p.Pod, sc, env)
 	if err != nil {
 		return nil, err
 	}
-	env.set("MUSTER_EPOCH", strconv.FormatInt(ref.Epoch, 10))
-	env.set("MUSTER_POD_UID", ref.UID)
-	if r.cfg.DNS != nil {
-		if at := r.cfg.DNS(); at != "" {
+	env.set("MUSTER_EPOCH", strconv.FormatInt(p.Ref.Epoch, 10))
+	env.set("MUSTER_POD_UID", p.Ref.UID)
+	if b.Node.DNS != nil {
+		if at := b.Node.DNS(); at != "" {
 			env.set("MUSTER_DNS", at)
 		}
 	}
@@ -115,7 +31,7 @@ func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spe
 		if slices.Contains(reserved, v.Name) {
 			return nil, fmt.Errorf("env %s: reserved, because muster sets this variable", v.Name)
 		}
-		value, ok, err := r.variable(p, ip, sc, &v, env.get)
+		value, ok, err := b.variable(p, sc, &v, env.get)
 		if err != nil {
 			return nil, fmt.Errorf("env %s: %w", v.Name, err)
 		}
@@ -129,33 +45,16 @@ func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spe
 	return skipped, nil
 }
 
-// serviceLinks returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
-// the values saved at the pod's last start.
-func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	pe := r.pods[ref]
-	if pe == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
-		return nil
-	}
-	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
-		pe.serviceLinks = links
-	}
-	return pe.serviceLinks
-}
-
 // variable returns the value of an environment variable, or false if its source is optional and missing.
-func (r *Runner) variable(
-	p *spec.Pod, ip string, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool),
-) (string, bool, error) {
+func (b *Builder) variable(p Pod, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool)) (string, bool, error) {
 	switch {
 	case v.FieldPath != "":
-		value, err := r.field(p, ip, v.FieldPath)
+		value, err := b.field(p.Pod, p.IP, v.FieldPath)
 		return value, true, err
 	case v.Key != nil:
-		return r.key(p, v.Key)
+		return b.key(p.Pod, v.Key)
 	case v.Resource != nil:
-		n, err := r.resource(p, v.Resource, sc.Name)
+		n, err := b.resource(p.Pod, v.Resource, sc.Name)
 		return strconv.FormatInt(n, 10), true, err
 	}
 	return expand(v.Value, get), true, nil
@@ -234,7 +133,7 @@ func expand(s string, get func(string) (string, bool)) string {
 }
 
 // field returns the value of a fieldRef.
-func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
+func (b *Builder) field(p *spec.Pod, ip, path string) (string, error) {
 	switch path {
 	case "metadata.name":
 		return p.Name, nil
@@ -243,11 +142,11 @@ func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
 	case "metadata.uid":
 		return p.UID, nil
 	case "spec.nodeName":
-		return r.cfg.Node, nil
+		return b.Node.Name, nil
 	case "status.podIP":
 		return ip, nil
 	case "status.hostIP":
-		return r.hostIP(), nil
+		return b.HostIP(), nil
 	}
 	for prefix, values := range map[string]map[string]string{"metadata.labels": p.Labels, "metadata.annotations": p.Annotations} {
 		if rest, ok := strings.CutPrefix(path, prefix+"['"); ok {

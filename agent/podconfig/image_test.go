@@ -1,4 +1,4 @@
-package runner
+package podconfig
 
 import (
 	"strings"
@@ -7,7 +7,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -83,9 +82,8 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 			p := &spec.Pod{Meta: spec.Meta{Name: "web-0"}, Spec: spec.PodSpec{
 				Security: tt.pod, Containers: []spec.Container{tt.c}, Volumes: []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}},
 			}}
-			runtime := &containertest.Fake{Store: struct{ container.Images }{}}
-			r := &Runner{cfg: Config{Path: "/agent", Isolation: container.IsolationFull}, deps: Deps{Runtime: runtime}}
-			cfg, _, err := r.containerConfig(p, container.PodRef{UID: "u", Epoch: 1}, "", &tt.c, &container.Image{Config: tt.image})
+			b := &Builder{Node: Node{Path: "/agent", Isolation: container.IsolationFull}, RunsImages: true}
+			cfg, _, err := b.Container(Pod{Pod: p, Ref: container.PodRef{UID: "u", Epoch: 1}}, &tt.c, &container.Image{Config: tt.image})
 			if err != nil || tt.err != "" {
 				if err == nil || tt.err == "" || !strings.Contains(err.Error(), tt.err) {
 					t.Fatalf("error %v, want %q", err, tt.err)
@@ -111,8 +109,8 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 func TestRootOfAnImageIsRefusedOnceImagesAreIgnored(t *testing.T) {
 	c := spec.Container{Image: "app", Command: []string{"id"}, Security: spec.ContainerSecurity{RunAsUser: new(int64(0))}}
 	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{c}}}
-	r := &Runner{cfg: Config{Isolation: container.IsolationFull}, deps: Deps{Runtime: &containertest.Fake{}}}
-	_, _, err := r.containerConfig(p, container.PodRef{}, "", &c, nil)
+	b := &Builder{Node: Node{Isolation: container.IsolationFull}}
+	_, _, err := b.Container(Pod{Pod: p}, &c, nil)
 	if err == nil || !strings.Contains(err.Error(), "--allow-privileged-pods") {
 		t.Errorf("got %v, want a refusal that names --allow-privileged-pods", err)
 	}
@@ -121,21 +119,21 @@ func TestRootOfAnImageIsRefusedOnceImagesAreIgnored(t *testing.T) {
 func TestFailureHintNamesWhatTheNodeLacks(t *testing.T) {
 	const full, user = container.IsolationFull, container.IsolationUser
 	for _, tt := range []struct {
-		node Config
+		node Node
 		uid  int
 		port int32
 		want string
 	}{
-		{Config{Isolation: user}, 0, 8080, "runAsUser"},
-		{Config{Isolation: user}, 101, 80, "below 1024"},
-		{Config{Isolation: user}, 101, 8080, ""},
-		{Config{Isolation: full}, 0, 80, "below 1024"},
-		{Config{Isolation: full, PodNetwork: true}, 0, 80, ""},
-		{Config{Isolation: full, AllowPrivileged: true}, 0, 80, ""},
+		{Node{Isolation: user}, 0, 8080, "runAsUser"},
+		{Node{Isolation: user}, 101, 80, "below 1024"},
+		{Node{Isolation: user}, 101, 8080, ""},
+		{Node{Isolation: full}, 0, 80, "below 1024"},
+		{Node{Isolation: full, PodNetwork: true}, 0, 80, ""},
+		{Node{Isolation: full, AllowPrivileged: true}, 0, 80, ""},
 	} {
 		p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Ports: []spec.Port{{Number: tt.port}}}}}}
-		r := &Runner{cfg: tt.node, deps: Deps{Runtime: &containertest.Fake{Store: struct{ container.Images }{}}}}
-		if got := r.failureHint(p, tt.uid); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+		b := &Builder{Node: tt.node, RunsImages: true}
+		if got := b.FailureHint(p, tt.uid); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("isolation %s, user %d, port %d: got %q, want %q", tt.node.Isolation, tt.uid, tt.port, got, tt.want)
 		}
 	}

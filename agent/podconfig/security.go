@@ -1,4 +1,4 @@
-package runner
+package podconfig
 
 import (
 	"cmp"
@@ -18,31 +18,31 @@ import (
 )
 
 // applySecurity sets the hidden paths, capabilities and other security options in cfg. Errors are shown to users.
-func (r *Runner) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
+func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
-	if !r.cfg.AllowPrivileged && r.cfg.MusterDirs != nil {
-		cfg.Hidden = r.cfg.MusterDirs()
+	if !b.Node.AllowPrivileged && b.Node.MusterDirs != nil {
+		cfg.Hidden = b.Node.MusterDirs()
 	}
 	cfg.AddCapabilities, cfg.DropCapabilities = cs.AddCapabilities, cs.DropCapabilities
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	cfg.NoNewPrivileges = !r.cfg.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
+	cfg.NoNewPrivileges = !b.Node.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
 	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
-	if r.cfg.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
+	if b.Node.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
 		return errors.New("readOnlyRootFilesystem needs mount namespaces, which are not available on this node")
 	}
 	return nil
 }
 
 // applyHostUser sets the user and groups of a container that runs a host program, not an image. cfg.Hidden must already be set.
-func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
-	cfg.UID, cfg.GID = r.cfg.RunAsUID, r.cfg.RunAsGID
+func (b *Builder) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
+	cfg.UID, cfg.GID = b.Node.RunAsUID, b.Node.RunAsGID
 	uid, gid := cmp.Or(cs.RunAsUser, ps.RunAsUser), cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
 	userField, groupField := "--run-as", "--run-as"
 	if uid != nil {
 		cfg.UID = int(*uid)
 		userField, groupField = "runAsUser", "runAsUser"
 		if gid == nil {
-			cfg.GID = r.groupOf(cfg.UID)
+			cfg.GID = b.groupOf(cfg.UID)
 		}
 	}
 	if gid != nil {
@@ -69,8 +69,8 @@ func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecur
 			groups = append(groups, identity{"fsGroup", *ps.FSGroup})
 		}
 		dirs := cfg.Hidden
-		if r.cfg.ServerStopped != nil && r.cfg.Isolation != container.IsolationNone {
-			dirs = slices.DeleteFunc(slices.Clone(dirs), r.cfg.ServerStopped)
+		if b.Node.ServerStopped != nil && b.Node.Isolation != container.IsolationNone {
+			dirs = slices.DeleteFunc(slices.Clone(dirs), b.Node.ServerStopped)
 		}
 		if err := refuseOwners(dirs, identity{userField, int64(cfg.UID)}, groups); err != nil {
 			return err
@@ -98,8 +98,8 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 }
 
 // userNamespace reports whether the pod gets a user namespace. Containers that run a host program do not use that namespace.
-func (r *Runner) userNamespace(p *spec.Pod) bool {
-	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
+func (b *Builder) userNamespace(p *spec.Pod) bool {
+	return b.RunsImages && p.Spec.HasImage() && b.Node.Isolation == container.IsolationFull && !b.Node.AllowPrivileged
 }
 
 // refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
@@ -146,54 +146,40 @@ func refuseOwners(dirs []string, user identity, groups []identity) error {
 
 // groupOf returns the user's primary group on this machine. It falls back to the --run-as group if the user is unknown, or if the
 // group is 0 and privileged pods are not allowed.
-func (r *Runner) groupOf(uid int) int {
+func (b *Builder) groupOf(uid int) int {
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
-		if gid, err := strconv.Atoi(u.Gid); err == nil && (gid != 0 || r.cfg.AllowPrivileged) {
+		if gid, err := strconv.Atoi(u.Gid); err == nil && (gid != 0 || b.Node.AllowPrivileged) {
 			return gid
 		}
 	}
-	if r.cfg.RunAsGID >= 0 {
-		return r.cfg.RunAsGID
+	if b.Node.RunAsGID >= 0 {
+		return b.Node.RunAsGID
 	}
 	return os.Getegid()
 }
 
 // refusePrivileges fails if the pod requests a privilege that this node does not allow.
-func (r *Runner) refusePrivileges(p *spec.Pod) error {
-	if r.cfg.AllowPrivileged {
+func (b *Builder) refusePrivileges(p *spec.Pod) error {
+	if b.Node.AllowPrivileged {
 		return nil
 	}
-	if what := p.Spec.Privilege(r.runsImages()); what != "" {
+	if what := p.Spec.Privilege(b.RunsImages); what != "" {
 		return fmt.Errorf("%s: needs --allow-privileged-pods on this node", what)
 	}
 	return nil
 }
 
-// podLimits returns the resource limits for the pod's cgroup.
-func podLimits(s *spec.PodSpec, pids int64) container.Limits {
-	memory := func(l spec.ResourceList) int64 { return l.MemoryBytes }
-	cpu := func(l spec.ResourceList) int64 { return l.MilliCPU }
-	return container.Limits{MilliCPU: podLimit(s, cpu), CPURequest: s.Requests().MilliCPU, MemoryBytes: podLimit(s, memory), PIDs: pids}
-}
-
-// podLimit returns the pod's limit for one resource. It returns 0 (unlimited) if any container has no limit.
-func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
-	limit := func(c *spec.Container) int64 { return of(c.Resources.Limits) }
-	if slices.ContainsFunc(s.AllContainers(), func(c *spec.Container) bool { return limit(c) == 0 }) {
-		return 0
+// FailureHint returns advice about a restriction of this node that may make the container's image fail. It returns "" if no known
+// restriction applies. uid is the container's user.
+func (b *Builder) FailureHint(p *spec.Pod, uid int) string {
+	switch {
+	case uid == 0 && b.Node.Isolation == container.IsolationUser:
+		return "The container starts as root, but under a non-root agent it can't switch users or chown files: " +
+			"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
+	case !slices.ContainsFunc(p.Spec.Ports(), func(port spec.Port) bool { return port.Number < 1024 }):
+	case b.Node.Isolation == container.IsolationUser, b.userNamespace(p) && !b.Node.PodNetwork:
+		return "The pod shares the node's network, where it can't bind ports below 1024: " +
+			"if it failed for that reason, use a higher port or run the agent as root with --network host-gw"
 	}
-	return peak(s, limit)
-}
-
-// peak returns the largest amount of a resource that the pod's containers need at the same time. The callback returns the amount
-// for one container. Init containers run one at a time, but sidecars keep running together with all later containers.
-func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
-	var highest, sum int64
-	for i, c := range s.AllContainers() {
-		highest = max(highest, sum+of(c))
-		if i >= len(s.InitContainers) || c.Sidecar() {
-			sum += of(c)
-		}
-	}
-	return highest
+	return ""
 }

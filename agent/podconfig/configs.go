@@ -1,10 +1,8 @@
-package runner
+package podconfig
 
 import (
 	"bytes"
 	"cmp"
-	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,12 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 // ConfigUpdate is an update of the ConfigMaps and Secrets that the node's pods use.
@@ -38,7 +33,8 @@ type configs struct {
 	values map[spec.ConfigKey]map[string][]byte
 }
 
-var errConfigsUnknown = errors.New("not yet received from the coordinator")
+// ErrConfigsUnknown means that a ConfigMap or Secret is needed before the first full ConfigUpdate.
+var ErrConfigsUnknown = errors.New("not yet received from the coordinator")
 
 // get returns the data of a ConfigMap or Secret, or nil if it does not exist.
 func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
@@ -48,29 +44,27 @@ func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
 		return values, nil
 	}
 	if !c.known {
-		return nil, errConfigsUnknown
+		return nil, ErrConfigsUnknown
 	}
 	return nil, nil
 }
 
-// Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the background. Environment variables
-// change at the next start of a container.
-func (r *Runner) Configure(c ConfigUpdate) {
-	r.configs.mu.Lock()
-	if c.Full {
-		r.configs.values, r.configs.known = map[spec.ConfigKey]map[string][]byte{}, true
+// Configure updates ConfigMaps and Secrets for all later calls. It does not block.
+func (b *Builder) Configure(c ConfigUpdate) {
+	b.configs.mu.Lock()
+	defer b.configs.mu.Unlock()
+	if c.Full || b.configs.values == nil {
+		b.configs.values, b.configs.known = map[spec.ConfigKey]map[string][]byte{}, c.Full
 	}
 	for _, k := range c.Removed {
-		delete(r.configs.values, k)
+		delete(b.configs.values, k)
 	}
-	maps.Copy(r.configs.values, c.Values)
-	r.configs.mu.Unlock()
-	wake.Notify(r.filesChanged)
+	maps.Copy(b.configs.values, c.Values)
 }
 
 // values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and missing.
-func (r *Runner) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
-	values, err := r.configs.get(k)
+func (b *Builder) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
+	values, err := b.configs.get(k)
 	what := strings.ToLower(k.Kind)
 	switch {
 	case err != nil:
@@ -82,8 +76,8 @@ func (r *Runner) values(k spec.ConfigKey, optional bool) (map[string][]byte, err
 }
 
 // key returns the value of a configMapKeyRef or secretKeyRef, or false if it is optional and missing.
-func (r *Runner) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
-	values, err := r.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
+func (b *Builder) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
+	values, err := b.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
 	if err != nil {
 		return "", false, err
 	}
@@ -96,9 +90,9 @@ func (r *Runner) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 
 // envFrom adds the container's envFrom variables to env. It skips keys that are reserved or cannot be used as environment
 // variables, and returns the skipped keys.
-func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
+func (b *Builder) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
 	for _, from := range sc.EnvFrom {
-		values, err := r.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
+		values, err := b.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
 		if err != nil {
 			return nil, err
 		}
@@ -115,7 +109,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 }
 
 // resource returns the value of a resourceFieldRef. The last argument names the container to use if ref names none.
-func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
+func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)
 	if c == nil {
@@ -131,7 +125,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	if strings.HasPrefix(ref.Resource, "limits.") {
 		// A missing limit defaults to the node's capacity.
 		if amount = of(c.Resources.Limits); amount == 0 {
-			amount = of(r.cfg.Allocatable)
+			amount = of(b.Node.Allocatable)
 		}
 	}
 	divisor := cmp.Or(ref.DivisorMilli, 1000)
@@ -147,8 +141,9 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	return int64(float64(amount) * 1000 / float64(divisor)), nil
 }
 
-// files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path.
-func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
+// Files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path. It fails if a required
+// object or key is missing. The error wraps ErrConfigsUnknown if that is not known yet.
+func (b *Builder) Files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 	byPath := map[string]container.File{}
 	mode := func(m *int32) fs.FileMode {
 		out := fs.FileMode(spec.DefaultFileMode)
@@ -171,7 +166,7 @@ func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 		object, ok := s.Object(p.Namespace)
 		if !ok {
 			for _, item := range s.Items {
-				text, err := r.downward(p, &item)
+				text, err := b.downward(p, &item)
 				if err != nil {
 					return nil, err
 				}
@@ -179,7 +174,7 @@ func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 			}
 			continue
 		}
-		values, err := r.values(object, s.Optional)
+		values, err := b.values(object, s.Optional)
 		if err != nil {
 			return nil, err
 		}
@@ -202,9 +197,9 @@ func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 }
 
 // downward returns the content of a downward API file.
-func (r *Runner) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
+func (b *Builder) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 	if item.Resource != nil {
-		n, err := r.resource(p, item.Resource, "")
+		n, err := b.resource(p, item.Resource, "")
 		return fmt.Sprint(n), err
 	}
 	pairs := func(m map[string]string) string {
@@ -220,93 +215,19 @@ func (r *Runner) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 	case "metadata.annotations":
 		return pairs(p.Annotations), nil
 	}
-	return r.field(p, "", item.FieldPath)
+	return b.field(p, "", item.FieldPath)
 }
 
-// project writes the files of a volume if they have changed since the last write.
-func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
-	files, err := r.files(p, v.Files)
-	if err != nil {
-		return fmt.Errorf("volume %q: %w", v.Name, misconfigured{err})
-	}
-	r.mu.Lock()
-	now := volumeVersion{sandbox: pe.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
-	was := pe.written[v.Name]
-	r.mu.Unlock()
-	if was == now {
-		return nil
-	}
-	if err := r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
-		return err
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if pe.written == nil {
-		pe.written = map[string]volumeVersion{}
-	}
-	pe.written[v.Name] = now
-	return nil
-}
-
-// volumeVersion identifies the content that was last written to a volume.
-type volumeVersion struct {
-	// sandbox is the creation time of the sandbox. A new sandbox starts with empty volumes, which must be written again.
-	sandbox int64
-	sum     [sha256.Size]byte
-}
-
-func sumOf(files []container.File) [sha256.Size]byte {
-	hash := sha256.New()
-	for _, f := range files {
-		hash.Write(fmt.Appendf(nil, "%q %v %d\n", f.Path, f.Mode, len(f.Data)))
-		hash.Write(f.Data)
-	}
-	return [sha256.Size]byte(hash.Sum(nil))
-}
-
-// refreshFiles rewrites the volumes of running pods whenever their sources change, until ctx ends.
-func (r *Runner) refreshFiles(ctx context.Context) {
-	for wake.Wait(ctx, r.filesChanged) {
-		type volumeOf struct {
-			pe *podEntry
-			p  *spec.Pod
-			v  *spec.Volume
-		}
-		var all []volumeOf
-		r.mu.Lock()
-		for _, pe := range r.pods {
-			if !pe.active() {
-				continue
-			}
-			for i := range pe.pod.Spec.Volumes {
-				if v := &pe.pod.Spec.Volumes[i]; v.Files != nil {
-					all = append(all, volumeOf{pe, pe.pod, v})
-				}
-			}
-		}
-		r.mu.Unlock()
-		for _, x := range all {
-			err := r.project(ctx, x.pe, x.p, x.v)
-			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, errConfigsUnknown) {
-				continue
-			}
-			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the volume keeps its old files
+// PullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.
+func (b *Builder) PullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
+	for _, name := range p.Spec.ImagePullSecrets {
+		// A Secret that has not arrived yet counts as missing.
+		values, _ := b.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
+		if config := spec.DockerConfig(values); config != nil {
+			auth = append(auth, config)
+		} else if name != "" {
+			missing = append(missing, name)
 		}
 	}
-}
-
-// mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay avoids a false warning during
-// "muster delete -f", which may delete a ConfigMap just before the pods that use it.
-const mountWarningDelay = 2 * time.Second
-
-// warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
-func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
-	if !wake.Sleep(ctx, mountWarningDelay) {
-		return
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
-		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
-	}
+	return auth, missing
 }

@@ -1,0 +1,83 @@
+package podconfig
+
+import (
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
+	for _, c := range []struct {
+		dir         spec.EmptyDir
+		limit, want int64
+	}{
+		{spec.EmptyDir{Memory: true}, 100, 100},
+		{spec.EmptyDir{Memory: true, SizeLimit: 200}, 100, 100},
+		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 100, 50},
+		{spec.EmptyDir{Memory: true, SizeLimit: 50}, 0, 50},
+		{spec.EmptyDir{}, 100, 0},
+		{spec.EmptyDir{Memory: true}, 0, 500}, // half of the node
+	} {
+		p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "v", EmptyDir: &c.dir}}, Containers: []spec.Container{{Name: "c"}}}}
+		p.Spec.Containers[0].Resources.Limits.MemoryBytes = c.limit
+		if got := (&Builder{Node: Node{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)[0].SizeLimit; got != c.want {
+			t.Errorf("%+v with the memory limit %d: size %d, want %d", c.dir, c.limit, got, c.want)
+		}
+	}
+}
+
+func TestMemoryVolumesOfAPodWithoutALimitShareHalfOfTheNode(t *testing.T) {
+	memory := &spec.EmptyDir{Memory: true}
+	p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "a", EmptyDir: memory}, {Name: "b", EmptyDir: memory}}}}
+	got := (&Builder{Node: Node{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)
+	if got[0].SizeLimit != 250 || got[1].SizeLimit != 250 {
+		t.Errorf("got %+v, want 250 bytes each", got)
+	}
+}
+
+func TestHostPathIsCreatedAccordingToItsType(t *testing.T) {
+	dir := t.TempDir()
+	p := pod("u1")
+	p.Spec.Volumes = []spec.Volume{
+		{Name: "d", HostPath: dir + "/a/b", HostPathType: "DirectoryOrCreate"}, {
+			Name: "f", HostPath: dir + "/file", HostPathType: "FileOrCreate",
+		},
+	}
+	p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "d", Path: dir + "/a/b/", ReadOnly: true}, {Volume: "f", Path: dir + "/file"}}
+	cfg, refused := configOf(t, p, func(b *Builder) { b.Node.HostPathAllow = []string{dir} })
+	if refused != "" {
+		t.Fatal(refused)
+	}
+	if want := []container.Mount{{Source: dir + "/a/b", Within: dir, Target: dir + "/a/b", ReadOnly: true},
+		{Source: dir + "/file", Within: dir, Target: dir + "/file"}}; !slices.Equal(cfg.Mounts, want) {
+		t.Errorf("mounts %+v, want %+v", cfg.Mounts, want)
+	}
+	if info, err := os.Stat(dir + "/a/b"); err != nil || !info.IsDir() {
+		t.Errorf("directory: %v", err)
+	}
+	if info, err := os.Stat(dir + "/file"); err != nil || !info.Mode().IsRegular() {
+		t.Errorf("file: %v", err)
+	}
+}
+
+func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("chown needs root")
+	}
+	dir := t.TempDir()
+	for path, want := range map[string]uint32{dir: 0, dir + "/new": container.FirstMappedID} {
+		p := pod("a")
+		p.Spec.Containers[0].Image = "app"
+		p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: path, HostPathType: "DirectoryOrCreate"}}
+		p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
+		_, refused := configOf(t, p, func(b *Builder) { b.RunsImages, b.Node.HostPathAllow = true, []string{dir} })
+		var st syscall.Stat_t
+		if err := syscall.Stat(path, &st); err != nil || refused != "" || st.Uid != want {
+			t.Errorf("%s: owner %d, want %d; %v %s", path, st.Uid, want, err, refused)
+		}
+	}
+}
