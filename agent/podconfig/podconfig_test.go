@@ -77,13 +77,14 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		"undeclared volume": {
 			func(p *spec.Pod) { p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/x"}} }, nil, `volume "v" is not declared`,
 		},
-		"no directory":       {volume(dir+"/none", "Directory", dir+"/none"), privileged, "no such file"},
-		"file for directory": {volume(file, "Directory", file), privileged, "is not a directory"},
-		"directory for file": {volume(dir, "File", dir), privileged, "is not a file"},
-		"no file":            {volume(dir+"/none", "File", dir+"/none"), privileged, "no such file"},
-		"no socket":          {volume(dir, "Socket", dir), privileged, "is not a socket"},
-		"no device":          {volume(file, "BlockDevice", file), privileged, "is not a block device"},
-		"unknown type":       {volume(dir, "Tape", dir), privileged, "type Tape is not supported"},
+		"unknown volume type": {volume("", "", "/x"), privileged, `volume "v": this agent does not support its type`},
+		"no directory":        {volume(dir+"/none", "Directory", dir+"/none"), privileged, "no such file"},
+		"file for directory":  {volume(file, "Directory", file), privileged, "is not a directory"},
+		"directory for file":  {volume(dir, "File", dir), privileged, "is not a file"},
+		"no file":             {volume(dir+"/none", "File", dir+"/none"), privileged, "no such file"},
+		"no socket":           {volume(dir, "Socket", dir), privileged, "is not a socket"},
+		"no device":           {volume(file, "BlockDevice", file), privileged, "is not a block device"},
+		"unknown type":        {volume(dir, "Tape", dir), privileged, "type Tape is not supported"},
 		"root with runAsNonRoot": {func(p *spec.Pod) {
 			p.Spec.Security.RunAsNonRoot, p.Spec.Security.RunAsUser = true, new(int64)
 		}, privileged, "runAs"},

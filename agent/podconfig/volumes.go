@@ -63,11 +63,13 @@ func (b *Builder) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount
 		out.Volume = v.Name
 	case v.Files != nil:
 		out.Volume, out.ReadOnly = v.Name, true
-	default:
+	case v.HostPath != "":
 		var err error
 		if out.Source, out.Within, err = b.hostPath(&v, mapped); err != nil {
 			return container.Mount{}, fmt.Errorf("volume %q: hostPath %s: %w", v.Name, v.HostPath, err)
 		}
+	default:
+		return container.Mount{}, fmt.Errorf("volume %q: this agent does not support its type", v.Name)
 	}
 	if b.Node.Isolation == container.IsolationNone {
 		if m.ReadOnly {
