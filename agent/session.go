@@ -33,8 +33,8 @@ func (a *Agent) buildSession(context.Context) error {
 		cfg.Network = a.updateNetwork
 	}
 	a.session = session.New(cfg, session.Deps{
-		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Probes: a.probing, Results: a.results, Events: a.events, Usage: a.usage,
-		Images: a.runtime.Images(), Standby: a.standby.Set, Log: a.log,
+		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Access: a.runner.Access(), Probes: a.probing, Results: a.results,
+		Events: a.events, Usage: a.usage, Images: a.runtime.Images(), Standby: a.standby.Set, Log: a.log,
 	})
 	return a.registerMetrics()
 }

@@ -16,9 +16,52 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// runAction executes one action and passes the result to the pod's state machine. Canceling the given context stops the action's
+// action is one step of a pod's plan, which runs in its own goroutine. Only the methods named ...Locked are called with Runner.mu held.
+type action struct {
+	pod.Action
+	r     *Runner
+	entry *podEntry
+	// want is the pod's desired state when the action was planned.
+	want pod.Desired
+}
+
+// beginLocked starts the action's goroutine. An action that may run a lifecycle hook first cancels any postStart or preStop hook that
+// the instance is still running. A preStop hook can be running if the grace period was shortened during termination.
+func (a *action) beginLocked() {
+	switch a.Kind {
+	case pod.PullImage:
+		(&puller{action: a, sc: a.container()}).pullLocked()
+	case pod.RunPostStart, pod.StopContainer:
+		if end := a.entry.hooks[a.ID]; end != nil {
+			end()
+		}
+		ctx, cancel := context.WithCancel(a.r.ctx)
+		if a.Kind == pod.RunPostStart || a.PreStop {
+			a.entry.hooks[a.ID] = cancel
+		}
+		a.r.wg.Go(func() {
+			defer cancel()
+			a.run(ctx)
+		})
+	default:
+		a.r.wg.Go(func() { a.run(a.r.ctx) })
+	}
+}
+
+// container returns the spec of the action's container.
+func (a *action) container() *spec.Container { return a.want.Pod.Spec.Container(a.Container) }
+
+// event records an event about the action's container, or about the pod if the action has no container.
+func (a *action) event(kind, reason, format string, args ...any) {
+	a.r.mu.Lock()
+	defer a.r.mu.Unlock()
+	a.r.eventLocked(a.entry, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: a.Container})
+}
+
+// run executes the action and passes the result to the pod's state machine. Canceling the given context stops the action's
 // lifecycle hook, but not the rest of the action.
-func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a pod.Action) {
+func (a *action) run(hook context.Context) {
+	r, pe, w := a.r, a.entry, a.want
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
 	if a.Why != "" {
@@ -31,15 +74,15 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	var hint string
 	switch a.Kind {
 	case pod.EnsureSandbox:
-		sandbox, err = r.ensureSandbox(ctx, pe, &w)
+		sandbox, err = a.ensureSandbox(ctx)
 	case pod.StartContainer:
-		err = r.withStartSlot(ctx, func() error { started, hint, err = r.start(ctx, pe, &w, a); return err })
+		err = r.starts.do(ctx, func() error { started, hint, err = a.start(ctx); return err })
 	case pod.RunPostStart:
-		err = r.runHook(hook, pe, w.Pod.Spec.Container(a.Container), a.ID, w.Pod.Spec.Container(a.Container).PostStart)
+		err = a.runHook(hook, a.container().PostStart)
 	case pod.StopContainer:
 		grace := a.Grace
 		if a.PreStop {
-			grace, hookErr = r.preStop(hook, pe, w.Pod.Spec.Container(a.Container), a)
+			grace, hookErr = a.preStop(hook)
 		}
 		if err = r.deps.Runtime.StopContainer(ctx, container.ContainerID(a.ID), grace); errors.Is(err, container.ErrNotFound) {
 			err = nil
@@ -54,7 +97,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 		return // the agent is shutting down; after its restart, it reads the result from the runtime
 	}
 	if a.Kind == pod.RunPostStart { // a hook does not change the runtime's state
-		r.postStartDoneLocked(pe, w, a, err)
+		a.postStartDoneLocked(err)
 		return
 	}
 	pe.minListing = r.listing + 1 // ignore a Runtime.List call that is in progress: it may miss this action's effect
@@ -98,25 +141,28 @@ func classifyFailure(err error) pod.Failure {
 	return pod.Other
 }
 
-// withStartSlot calls the function f, but first waits until fewer than maxStarts such calls are in progress. A call that takes
+// startSlots limits the sandboxes and containers that start at the same time. Its capacity is maxStarts.
+type startSlots chan struct{}
+
+// do calls the function f, but first waits until fewer than maxStarts such calls are in progress. A call that takes
 // longer than slowStart no longer counts against that limit.
-func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
+func (s startSlots) do(ctx context.Context, f func() error) error {
 	select {
-	case r.startSlots <- struct{}{}:
+	case s <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	slow := time.AfterFunc(slowStart, func() { <-r.startSlots })
+	slow := time.AfterFunc(slowStart, func() { <-s })
 	err := f()
 	if slow.Stop() {
-		<-r.startSlots
+		<-s
 	}
 	return err
 }
 
-func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired) (container.Pod, error) {
-	s := &w.Pod.Spec
-	cfg, err := r.builder.Sandbox(w.Pod, pe.ref)
+func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
+	r, pe, s := a.r, a.entry, &a.want.Pod.Spec
+	cfg, err := r.builder.Sandbox(a.want.Pod, pe.ref)
 	if err != nil {
 		return container.Pod{}, misconfigured{err}
 	}
@@ -130,7 +176,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 		if cfg.IP, err = r.deps.Addresses.Allocate(pe.ref.UID); err != nil {
 			return container.Pod{}, err
 		}
-		if err := r.publish(w.Pod); err != nil {
+		if err := a.publish(); err != nil {
 			return container.Pod{}, err
 		}
 	}
@@ -146,24 +192,24 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 		r.mu.Unlock()
 	}
 	if !r.cfg.PodNetwork {
-		r.warnOfSharedPorts(pe, w.Pod)
+		a.warnOfSharedPorts()
 	}
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
-		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
+		a.event(spec.EventWarning, "LimitsNotEnforced", "%s is not enforced: the agent on this node cannot create cgroups", what)
 	}
-	// Call withStartSlot only after Lease.Slot, which may wait for a lease renewal. Otherwise a waiting pod would count against the
+	// Take a start slot only after Lease.Slot, which may wait for a lease renewal. Otherwise a waiting pod would count against the
 	// limit on concurrent starts, and delay other pods.
 	var sandbox container.Pod
-	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
+	err = r.starts.do(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
 }
 
 // publish forwards the pod's host ports to the pod.
-func (r *Runner) publish(p *spec.Pod) error {
-	ports := slices.DeleteFunc(p.Spec.Ports(), func(port spec.Port) bool { return port.HostPort == 0 })
+func (a *action) publish() error {
+	ports := slices.DeleteFunc(a.want.Pod.Spec.Ports(), func(port spec.Port) bool { return port.HostPort == 0 })
 	switch {
-	case r.deps.PublishPorts != nil:
-		return r.deps.PublishPorts(p.UID, ports)
+	case a.r.deps.PublishPorts != nil:
+		return a.r.deps.PublishPorts(a.want.Pod.UID, ports)
 	case len(ports) > 0:
 		return misconfigured{fmt.Errorf("hostPort %d: this node has no pod network", ports[0].HostPort)}
 	}
@@ -185,7 +231,8 @@ func firstLimit(s *spec.PodSpec) string {
 
 // warnOfSharedPorts warns if another pod on this node declares the same port. Without a pod network, the two pods conflict unless
 // each listens only on its own IP address.
-func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
+func (a *action) warnOfSharedPorts() {
+	r, pe, p := a.r, a.entry, a.want.Pod
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range r.pods {
@@ -204,26 +251,26 @@ func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 }
 
 // start starts a new instance of a container. If hint is not empty, show it to the user when the instance fails.
-func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
+func (a *action) start(ctx context.Context) (c container.Container, hint string, err error) {
+	r, pe, w, sc := a.r, a.entry, a.want, a.container()
 	r.mu.Lock()
-	ip, img := pe.seen.IP, pe.images[a.Container]
+	ip, img, links := pe.seen.IP, pe.images[a.Container], a.serviceLinksLocked()
 	r.mu.Unlock()
-	sc := w.Pod.Spec.Container(a.Container)
-	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: r.serviceLinks(w.Pod, pe.ref)}
+	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: links}
 	cfg, skipped, err := r.builder.Container(in, sc, img)
 	if err != nil {
 		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
 	}
 	if len(skipped) > 0 {
-		r.event(pe, a.Container, spec.EventWarning, "InvalidEnvironmentVariableNames", fmt.Sprintf(
-			"Keys [%s] were skipped: their names or values are not allowed in environment variables", strings.Join(skipped, ", ")))
+		a.event(spec.EventWarning, "InvalidEnvironmentVariableNames",
+			"Keys [%s] were skipped: their names or values are not allowed in environment variables", strings.Join(skipped, ", "))
 	}
 	for i := range w.Pod.Spec.Volumes {
 		v := &w.Pod.Spec.Volumes[i]
 		if v.Files == nil || !slices.ContainsFunc(sc.Mounts, func(m spec.Mount) bool { return m.Volume == v.Name }) {
 			continue
 		}
-		if err := r.project(ctx, pe, w.Pod, v); err != nil {
+		if err := r.volumes.write(ctx, pe, w.Pod, v); err != nil {
 			return c, "", err
 		}
 	}
@@ -240,19 +287,16 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	return c, hint, err
 }
 
-// serviceLinks returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
+// serviceLinksLocked returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
 // the values saved at the pod's last start.
-func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	pe := r.pods[ref]
-	if pe == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
+func (a *action) serviceLinksLocked() []string {
+	if a.r.cfg.ServiceLinks == nil || a.want.Pod.Spec.DisableServiceLinks {
 		return nil
 	}
-	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
-		pe.serviceLinks = links
+	if links, known := a.r.cfg.ServiceLinks(a.want.Pod.Namespace); known {
+		a.entry.serviceLinks = links
 	}
-	return pe.serviceLinks
+	return a.entry.serviceLinks
 }
 
 // misconfigured marks an error that persists until something outside the pod changes, such as a missing ConfigMap.

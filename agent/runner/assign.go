@@ -61,7 +61,7 @@ func (r *Runner) Assign(set Assignments) {
 		r.saveLocked(pe)
 		r.syncLocked(pe)
 	}
-	wake.Notify(r.filesChanged) // the pods' labels may have changed, so refresh downward API volumes
+	wake.Notify(r.volumes.changed) // the pods' labels may have changed, so refresh downward API volumes
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {

@@ -8,7 +8,8 @@
 // is kept until the pod is no longer assigned. Without a coordinator, the runner also releases deferred restarts itself (limiter.go).
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
-// storage.go enforces storage limits, and pressure.go evicts pods from a full disk.
+// The other parts are types of their own: probeSync (probes.go), volumeWriter (volumes.go), [Access] (access.go), and the evictor,
+// which enforces storage limits (storage.go) and evicts pods from a full disk (pressure.go).
 // Package podconfig turns a pod's spec into its configuration for the runtime.
 package runner
 

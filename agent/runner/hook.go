@@ -12,22 +12,6 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels any postStart or preStop hook that the
-// instance is still running. A preStop hook can be running if the grace period was shortened during termination.
-func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action) {
-	if end := pe.hooks[a.ID]; end != nil {
-		end()
-	}
-	ctx, cancel := context.WithCancel(r.ctx)
-	if a.Kind == pod.RunPostStart || a.PreStop {
-		pe.hooks[a.ID] = cancel
-	}
-	r.wg.Go(func() {
-		defer cancel()
-		r.runAction(ctx, pe, w, a)
-	})
-}
-
 // cancelStaleHooks cancels the hooks of instances that are no longer running.
 func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 	if !seen.Known || len(pe.hooks) == 0 {
@@ -46,45 +30,45 @@ func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 }
 
 // postStartDoneLocked passes the result of a postStart hook to the state machine.
-func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Desired, a pod.Action, err error) {
+func (a *action) postStartDoneLocked(err error) {
 	res := pod.Result{}
 	if err != nil {
 		res.Failure, res.Text = pod.Other, err.Error()
-		r.deps.Log.Info("postStart hook failed", "pod", w.Pod.Key().String(), "container", a.Container, "err", err)
+		a.r.deps.Log.Info("postStart hook failed", "pod", a.want.Pod.Key().String(), "container", a.Container, "err", err)
 	}
-	pe.machine.Done(time.Now(), w, a.Seq, res)
-	r.syncLocked(pe)
+	a.entry.machine.Done(time.Now(), a.want, a.Seq, res)
+	a.r.syncLocked(a.entry)
 }
 
 // preStop runs the preStop hook and returns the remaining grace period. It returns no error if the hook times out, or if the
 // container exits during the hook.
-func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, a pod.Action) (left time.Duration, err error) {
+func (a *action) preStop(ctx context.Context) (left time.Duration, err error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, a.Grace)
 	defer cancel()
-	err = r.runHook(ctx, pe, sc, a.ID, sc.PreStop)
+	err = a.runHook(ctx, a.container().PreStop)
 	left = max(a.Grace-time.Since(began), pod.MinGrace)
 	switch {
 	case err == nil:
 		return left, nil
 	case ctx.Err() != nil, errors.Is(err, container.ErrTimeout),
 		errors.Is(err, container.ErrNotRunning), errors.Is(err, container.ErrNotFound):
-		r.deps.Log.Info("preStop hook not completed", "container", a.Container, "instance", a.ID, "err", err)
+		a.r.deps.Log.Info("preStop hook not completed", "container", a.Container, "instance", a.ID, "err", err)
 		return left, nil
 	}
-	r.deps.Log.Info("preStop hook failed", "container", a.Container, "instance", a.ID, "err", err)
+	a.r.deps.Log.Info("preStop hook failed", "container", a.Container, "instance", a.ID, "err", err)
 	return left, err
 }
 
-// runHook runs a lifecycle hook for one instance, until it finishes or ctx ends.
-func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, id string, hook *spec.Hook) error {
+// runHook runs a lifecycle hook in the action's instance, until it finishes or ctx ends.
+func (a *action) runHook(ctx context.Context, hook *spec.Hook) error {
 	switch {
 	case hook.Exec != nil:
 		cfg := container.ExecConfig{Argv: hook.Exec.Command}
 		if deadline, ok := ctx.Deadline(); ok {
 			cfg.Timeout = time.Until(deadline)
 		}
-		res, err := r.deps.Runtime.Exec(ctx, container.ContainerID(id), cfg)
+		res, err := a.r.deps.Runtime.Exec(ctx, container.ContainerID(a.ID), cfg)
 		if err == nil && res.ExitCode != 0 {
 			err = fmt.Errorf("%s: exit code %d: %.200q", hook.Exec.Command[0], res.ExitCode, append(res.Stdout, res.Stderr...))
 		}
@@ -95,13 +79,13 @@ func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, 
 		}
 		return nil
 	case hook.HTTP != nil:
-		if r.deps.HTTPHook == nil {
+		if a.r.deps.HTTPHook == nil {
 			return fmt.Errorf("httpGet hook: %w", container.ErrUnsupported)
 		}
-		r.mu.Lock()
-		ip, dial := pe.seen.IP, r.dialer(pe)
-		r.mu.Unlock()
-		return r.deps.HTTPHook(ctx, hook.HTTP, ip, sc.Ports, dial)
+		a.r.mu.Lock()
+		ip, dial := a.entry.seen.IP, a.r.probes.dialer(a.entry)
+		a.r.mu.Unlock()
+		return a.r.deps.HTTPHook(ctx, hook.HTTP, ip, a.container().Ports, dial)
 	}
 	return errors.New("hook without a handler")
 }

@@ -38,9 +38,9 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 	pod := httptest.NewServer(http.RedirectHandler(node.URL, http.StatusFound))
 	defer pod.Close()
 	nodePort := int32(node.Listener.Addr().(*net.TCPAddr).Port)
-	r := &Runner{
-		cfg:  Config{Node: podconfig.Node{PodNetwork: true}},
-		deps: Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
+	r := probeSync{
+		cfg:  &Config{Node: podconfig.Node{PodNetwork: true}},
+		deps: &Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
 	}
 	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{}}), attempt.New(nil)
 	const inPod, metadata = "dialed in the pod", "--allow-cloud-metadata"

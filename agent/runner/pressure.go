@@ -57,7 +57,7 @@ type shortage struct {
 
 // relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod. The first
 // measurement of a shortage evicts nothing, because only the second shows what is growing.
-func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
+func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
 	threshold, free := s.threshold(space)
 	if free >= threshold {
 		*last = shortage{}
@@ -67,19 +67,19 @@ func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, las
 		last.free = max(last.free, free)
 		return
 	}
-	if r.deps.CollectImages != nil {
-		r.deps.CollectImages()
+	if e.deps.CollectImages != nil {
+		e.deps.CollectImages()
 	}
-	if threshold, free = s.threshold(r.deps.Space()); free >= threshold {
+	if threshold, free = s.threshold(e.deps.Space()); free >= threshold {
 		return
 	}
 	begun, used := time.Now(), map[container.PodRef]int64{}
 	var pods []candidate
-	for _, u := range r.storageUsers() {
-		used[u.ref] = s.used(r.measure(ctx, u.ref))
+	for _, u := range e.pods.storageUsers() {
+		used[u.ref] = s.used(e.measure(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
 	}
-	if threshold, free = s.threshold(r.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
+	if threshold, free = s.threshold(e.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
 		*last = shortage{}
 		return
 	}
@@ -90,10 +90,10 @@ func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, las
 	}
 	last.next = nextMeasurement(begun, storageInterval)
 	if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
-		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
+		e.pods.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
 			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
-	} else if r.deps.Failed != nil {
-		r.deps.Failed() // if the disk is full, the node reports DiskPressure
+	} else if e.deps.Failed != nil {
+		e.deps.Failed() // if the disk is full, the node reports DiskPressure
 	}
 }
 

@@ -30,34 +30,32 @@ const (
 
 // puller contains the state of one image pull for a container.
 type puller struct {
-	r     *Runner
-	entry *podEntry
-	pod   *spec.Pod
-	sc    *spec.Container
+	*action
+	sc *spec.Container
 	// auth has the pod's pull secrets, as they were when the pull began.
 	auth []container.DockerConfig
 	// stored is true if the node already had the image when the pull began.
 	stored bool
 }
 
-// pullLocked starts a PullImage action. A pull has no time limit and does not count towards maxStarts.
-func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
-	if cancel := pe.pulls[a.Container]; cancel != nil {
+// pullLocked starts the PullImage action. A pull has no time limit and does not count towards maxStarts.
+func (p *puller) pullLocked() {
+	r, pe := p.r, p.entry
+	if cancel := pe.pulls[p.Container]; cancel != nil {
 		cancel() // the previous pull may still be waiting in awaitChange
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
-	pe.pulls[a.Container] = cancel
-	p := &puller{r: r, entry: pe, pod: w.Pod, sc: w.Pod.Spec.Container(a.Container)}
+	pe.pulls[p.Container] = cancel
 	r.wg.Go(func() {
 		defer cancel()
-		img, err := p.ensure(ctx, a.Urgent)
+		img, err := p.ensure(ctx)
 		res := p.result(ctx, &img, err)
 		p.update(func() {
-			pe.images[a.Container] = &img
-			pe.machine.Done(time.Now(), w, a.Seq, res)
+			pe.images[p.Container] = &img
+			pe.machine.Done(time.Now(), p.want, p.Seq, res)
 		})
 		if err != nil && res.Failure != pod.InvalidImage && p.awaitChange(ctx) {
-			p.update(func() { pe.machine.RetryPull(a.Container) })
+			p.update(func() { pe.machine.RetryPull(p.Container) })
 		}
 	})
 }
@@ -73,15 +71,11 @@ func (p *puller) update(change func()) {
 	}
 }
 
-func (p *puller) event(kind, reason, format string, args ...any) {
-	p.r.event(p.entry, p.sc.Name, kind, reason, fmt.Sprintf(format, args...))
-}
-
 // ensure returns the container's image, and pulls it first if the pull policy requires that.
-func (p *puller) ensure(ctx context.Context, urgent bool) (container.Image, error) {
+func (p *puller) ensure(ctx context.Context) (container.Image, error) {
 	ref, policy := p.sc.Image, p.sc.PullPolicy()
 	var missing []string
-	if p.auth, missing = p.r.builder.PullSecrets(p.pod); len(missing) > 0 {
+	if p.auth, missing = p.r.builder.PullSecrets(p.want.Pod); len(missing) > 0 {
 		p.event(spec.EventWarning, "FailedToRetrieveImagePullSecret",
 			"Unable to retrieve some image pull secrets (%s); attempting to pull the image may not succeed.", strings.Join(missing, ", "))
 	}
@@ -93,7 +87,7 @@ func (p *puller) ensure(ctx context.Context, urgent bool) (container.Image, erro
 		return local, nil
 	case policy == spec.PullNever, errors.Is(err, container.ErrInvalidImageName):
 		return container.Image{}, err
-	case !p.stored || !urgent:
+	case !p.stored || !p.Urgent:
 		return p.pull(ctx)
 	}
 	limited, cancel := context.WithTimeout(ctx, urgentPullTimeout)
@@ -177,7 +171,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 // awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
 	for wake.Sleep(ctx, imagePoll) {
-		if auth, _ := p.r.builder.PullSecrets(p.pod); !reflect.DeepEqual(auth, p.auth) {
+		if auth, _ := p.r.builder.PullSecrets(p.want.Pod); !reflect.DeepEqual(auth, p.auth) {
 			return true
 		}
 		if !p.stored {

@@ -2,7 +2,6 @@ package runner
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,28 +10,29 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 // Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before Run.
 type Runner struct {
-	cfg     Config
-	deps    Deps
-	host    atomic.Pointer[string] // the node's address
+	cfg  Config
+	deps Deps
+	host atomic.Pointer[string] // the node's address
+
 	builder podconfig.Builder
+	state   stateDir
+	starts  startSlots
+	probes  probeSync
+	volumes volumeWriter
 
 	wg            sync.WaitGroup
-	startSlots    chan struct{}
 	writeSlots    chan struct{}
 	listNow       chan struct{} // makes listLoop list the runtime's pods immediately
 	wake          chan struct{} // makes Run recompute its timer
 	statusReady   chan struct{} // wakes the method Next
 	reopen        chan struct{} // asks the agent to reconnect; see Reopen
 	restartsReady chan struct{} // wakes NextRestarts
-	// filesChanged is notified when the content of a volume may have changed.
-	filesChanged chan struct{}
 	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
 	listedOnce chan struct{}
 
@@ -134,23 +134,18 @@ type podEntry struct {
 	sentAt time.Time
 }
 
-// probeSettings records the settings that the runner last passed to the prober for one probe.
-type probeSettings struct {
-	row pod.Probe
-	ip  string
-}
-
 // New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
-		startSlots: make(chan struct{}, maxStarts), writeSlots: make(chan struct{}, maxWriters),
+		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
-		listedOnce: make(chan struct{}), filesChanged: make(chan struct{}, 1), restartsReady: make(chan struct{}, 1),
+		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
 	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
+	r.probes, r.volumes = probeSync{&r.cfg, &r.deps}, volumeWriter{r, make(chan struct{}, 1)}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -158,7 +153,8 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 }
 
 func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.FailoverClass) *podEntry {
-	pe := &podEntry{ref: ref, pod: p, class: class, probes: map[spec.ProbeID]probeSettings{}, costs: map[string]*pod.ProbeCost{}}
+	pe := &podEntry{ref: ref, pod: p, class: class, written: map[string]volumeVersion{}}
+	pe.probes, pe.costs = map[spec.ProbeID]probeSettings{}, map[string]*pod.ProbeCost{}
 	pe.hooks, pe.pulls, pe.images = map[string]context.CancelFunc{}, map[string]context.CancelFunc{}, map[string]*container.Image{}
 	r.pods[ref] = pe
 	return pe
@@ -170,8 +166,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.ctx = ctx
 	r.mu.Unlock()
 	r.wg.Go(func() { r.listLoop(ctx) })
-	r.wg.Go(func() { r.watchStorage(ctx) })
-	r.wg.Go(func() { r.refreshFiles(ctx) })
+	r.wg.Go(func() { evictor{&r.deps, r}.run(ctx) })
+	r.wg.Go(func() { r.volumes.run(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -191,7 +187,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	for _, pe := range r.pods {
 		if pe.dirty && pe.pod != nil {
 			rec := pe.record()
-			r.writeDoneLocked(pe, &rec, r.write(&rec))
+			r.writeDoneLocked(pe, &rec, r.state.write(&rec))
 		}
 	}
 	return nil
@@ -218,7 +214,7 @@ func (r *Runner) syncDue() (next time.Time) {
 			r.syncLocked(pe)
 		}
 		if r.cfg.ProbeCPUWarning > 0 && len(pe.probes) > 0 && !now.Before(pe.nextCostCheck) {
-			r.checkProbeCostLocked(pe, now)
+			r.eventLocked(pe, r.probes.checkCost(pe, now)...)
 		}
 		if pe.dirty {
 			r.saveLocked(pe)
@@ -392,9 +388,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	w.Blocked = !seen.Exists && r.blocked(pe)
 	seen.Known = seen.Known && !pe.stale && r.ctx != nil
 	plan := pe.machine.Decide(now, w, seen)
-	for _, e := range plan.Events {
-		r.eventLocked(pe, e)
-	}
+	r.eventLocked(pe, plan.Events...)
 	fenced := plan.Fenced && !pe.leaseExpired
 	if fenced {
 		pe.leaseExpired, pe.expiredInSession = true, r.session
@@ -408,7 +402,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		r.queueStatusLocked(pe)
 	}
 	r.syncLimiterLocked(pe)
-	r.syncProbesLocked(pe, &plan)
+	r.probes.apply(pe, &plan)
 	if pe.recheck = plan.Recheck; w.Blocked && pe.recheck.IsZero() {
 		pe.recheck = now.Add(retryInterval)
 	}
@@ -425,14 +419,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		}
 	}
 	for _, a := range plan.Actions {
-		switch a.Kind {
-		case pod.RunPostStart, pod.StopContainer:
-			r.startHookActionLocked(pe, w, a)
-		case pod.PullImage:
-			r.pullLocked(pe, w, a)
-		default:
-			r.wg.Go(func() { r.runAction(r.ctx, pe, w, a) })
-		}
+		(&action{Action: a, r: r, entry: pe, want: w}).beginLocked()
 	}
 	if pe.stopped && pe.stopSaved && pe.removed {
 		r.forgetLocked(pe)
@@ -463,51 +450,18 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 	}
 }
 
-// syncProbesLocked adds, updates, removes and triggers the pod's probes according to the plan.
-func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
-	if len(plan.Probes) == 0 && len(pe.probes) == 0 {
-		return
-	}
-	gone := maps.Clone(pe.probes)
-	for _, row := range plan.Probes {
-		id := spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind}
-		state := probeSettings{row, plan.Status.PodIP}
-		delete(gone, id)
-		if pe.probes[id] == state {
-			continue
+func (r *Runner) eventLocked(pe *podEntry, events ...pod.Event) {
+	for _, e := range events {
+		ref := spec.ObjectRef{Kind: "Pod", Namespace: pe.pod.Namespace, Name: pe.pod.Name, UID: pe.ref.UID}
+		if e.Container != "" {
+			list := "containers"
+			if slices.ContainsFunc(pe.pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == e.Container }) {
+				list = "initContainers"
+			}
+			ref.FieldPath = "spec." + list + "{" + e.Container + "}"
 		}
-		pe.probes[id] = state
-		sc := pe.pod.Spec.Container(row.Container)
-		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
-			Ports: sc.Ports, Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running,
-			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialer(pe)})
+		r.deps.Events.Record(ref, e.Type, e.Reason, e.Message)
 	}
-	for id := range gone {
-		delete(pe.probes, id)
-		r.deps.Prober.Remove(id)
-	}
-	for _, row := range plan.Trigger {
-		r.deps.Prober.Trigger(spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind})
-	}
-}
-
-func (r *Runner) eventLocked(pe *podEntry, e pod.Event) {
-	ref := spec.ObjectRef{Kind: "Pod", Namespace: pe.pod.Namespace, Name: pe.pod.Name, UID: pe.ref.UID}
-	if e.Container != "" {
-		list := "containers"
-		if slices.ContainsFunc(pe.pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == e.Container }) {
-			list = "initContainers"
-		}
-		ref.FieldPath = "spec." + list + "{" + e.Container + "}"
-	}
-	r.deps.Events.Record(ref, e.Type, e.Reason, e.Message)
-}
-
-// event records an event about a pod, or about the named container. Unlike eventLocked, it takes the lock.
-func (r *Runner) event(pe *podEntry, name, kind, reason, message string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.eventLocked(pe, pod.Event{Type: kind, Reason: reason, Message: message, Container: name})
 }
 
 // active reports whether the pod has a spec and a sandbox, and has neither stopped nor finished.

@@ -44,13 +44,16 @@ type record struct {
 // validUID matches the pod UIDs that are safe to use in a file name.
 var validUID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,63}$`)
 
-func (r *Runner) statePath(ref container.PodRef) string {
-	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
+// stateDir is the directory of the state files. Its methods need no lock, but calls for the same pod must not overlap.
+type stateDir string
+
+func (d stateDir) path(ref container.PodRef) string {
+	return filepath.Join(string(d), ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
 // write replaces the pod's state file atomically. If the pod must not run again, write also calls fsync, so that the file
 // survives a power failure.
-func (r *Runner) write(rec *record) error {
+func (d stateDir) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
@@ -65,7 +68,7 @@ func (r *Runner) write(rec *record) error {
 	if len(data) > maxStateBytes {
 		return fmt.Errorf("state is too large: %d bytes", len(data))
 	}
-	return atomicfile.Rewrite(r.statePath(rec.Ref), data, 0o600, durable)
+	return atomicfile.Rewrite(d.path(rec.Ref), data, 0o600, durable)
 }
 
 // load reads all state files. A damaged file is logged, renamed and otherwise ignored.
@@ -86,7 +89,7 @@ func (r *Runner) load() error {
 		case !strings.HasSuffix(e.Name(), ".json"):
 			continue
 		}
-		rec, err := r.read(path)
+		rec, err := r.state.read(path)
 		if err == nil && len(r.pods) >= maxEntries {
 			err = fmt.Errorf("more than %d pods", maxEntries)
 		}
@@ -115,7 +118,7 @@ func (r *Runner) load() error {
 	return nil
 }
 
-func (r *Runner) read(path string) (*record, error) {
+func (d stateDir) read(path string) (*record, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
@@ -136,7 +139,7 @@ func (r *Runner) read(path string) (*record, error) {
 		return nil, fmt.Errorf("unknown version %d", rec.Version)
 	case rec.Pod == nil || len(rec.Pod.Spec.Containers) == 0 || !validUID.MatchString(rec.Ref.UID):
 		return nil, errors.New("no valid pod in the file")
-	case r.statePath(rec.Ref) != path:
+	case d.path(rec.Ref) != path:
 		return nil, errors.New("the file name does not match the pod")
 	}
 	return &rec, nil
@@ -163,11 +166,11 @@ func (r *Runner) saveLocked(pe *podEntry) {
 			rec, saved := pe.record(), pe.saved
 			pe.dirty, pe.saved = false, nil
 			r.mu.Unlock()
-			err := r.write(&rec)
+			err := r.state.write(&rec)
 			if saved != nil {
 				saved <- err
 			}
-			erased := err != nil && rec.Checkpoint.Stopped && !rec.Checkpoint.Status.Started() && r.erase(pe.ref)
+			erased := err != nil && rec.Checkpoint.Stopped && !rec.Checkpoint.Status.Started() && r.state.erase(pe.ref)
 			r.mu.Lock()
 			r.writeDoneLocked(pe, &rec, err)
 			if erased {
@@ -204,9 +207,9 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 //
 // It is the fallback when the file cannot be written, as on a full disk. It is used only for a pod that was stopped before it
 // ever ran. A restarted agent will not start such a pod, because the assignment still says that the pod must stop.
-func (r *Runner) erase(ref container.PodRef) bool {
-	_ = atomicfile.Remove(r.statePath(ref)) // ignore the error: on a read-only disk, it occurs even for a missing file
-	_, err := os.Lstat(r.statePath(ref))
+func (d stateDir) erase(ref container.PodRef) bool {
+	_ = atomicfile.Remove(d.path(ref)) // ignore the error: on a read-only disk, it occurs even for a missing file
+	_, err := os.Lstat(d.path(ref))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
@@ -254,7 +257,7 @@ func (r *Runner) unlinkLocked(pe *podEntry) {
 		// If the file is being saved, the writer deletes it afterwards. If the pod was added again, it still needs the file.
 		return
 	}
-	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
-		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)
+	if err := atomicfile.Remove(r.state.path(pe.ref)); err != nil {
+		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.state.path(pe.ref), "err", err)
 	}
 }

@@ -26,7 +26,7 @@ type storageUser struct {
 	limits *limitCheck
 }
 
-// limitCheck schedules the checks of a pod's storage limits. Only watchStorage uses it.
+// limitCheck schedules the checks of a pod's storage limits. Only the evictor uses it.
 type limitCheck struct {
 	// The next check is at the time latest. It is at the time earliest if the disk has lost enough space to exceed a limit.
 	earliest, latest time.Time
@@ -34,22 +34,32 @@ type limitCheck struct {
 	headroom int64
 }
 
-// watchStorage evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
+// evictor decides which pods to evict because of their disk usage. It takes no lock, and sees the pods only through snapshots.
+type evictor struct {
+	deps *Deps
+	pods interface {
+		storageUsers() []storageUser
+		runningInstances(container.PodRef) []pod.Instance
+		evict(ctx context.Context, ref container.PodRef, why string)
+	}
+}
+
+// run evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
 // that is cheap, and measures pods only when necessary.
-func (r *Runner) watchStorage(ctx context.Context) {
+func (e evictor) run(ctx context.Context) {
 	var shortages [len(signals)]shortage
 	var last datadir.Space
 	for checked := time.Now(); wake.Sleep(ctx, spaceInterval); {
-		space := r.deps.Space()
+		space := e.deps.Space()
 		if space == last && time.Since(checked) < time.Second {
 			continue
 		}
-		for _, u := range r.storageUsers() {
-			r.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
+		for _, u := range e.pods.storageUsers() {
+			e.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
 		}
 		last, checked = space, time.Now()
 		for i, s := range signals {
-			r.relieve(ctx, s, space, &shortages[i])
+			e.relieve(ctx, s, space, &shortages[i])
 		}
 	}
 }
@@ -70,10 +80,10 @@ func (r *Runner) storageUsers() (all []storageUser) {
 }
 
 // measure returns a pod's disk usage, which is zero if it is unknown.
-func (r *Runner) measure(ctx context.Context, ref container.PodRef) container.DiskUsage {
-	used, err := r.deps.Runtime.DiskUsage(ctx, ref)
+func (e evictor) measure(ctx context.Context, ref container.PodRef) container.DiskUsage {
+	used, err := e.deps.Runtime.DiskUsage(ctx, ref)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
-		r.deps.Log.Warn("cannot measure disk use", "pod_uid", ref.UID, "err", err)
+		e.deps.Log.Warn("cannot measure disk use", "pod_uid", ref.UID, "err", err)
 	}
 	return used
 }
@@ -85,7 +95,7 @@ func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 
 // checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the pod, then
 // containers. It only measures pods that have a limit. lost is how many bytes the disk has lost since the last call.
-func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
+func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	c, begun := u.limits, time.Now()
 	if c == nil {
 		return
@@ -94,21 +104,21 @@ func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 		return
 	}
 	c.headroom = math.MaxInt64
-	used, why := sync.OnceValue(func() container.DiskUsage { return r.measure(ctx, u.ref) }), ""
+	used, why := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) }), ""
 	check := func(bytes, limit int64, format string, args ...any) {
 		if c.headroom = min(c.headroom, limit-bytes); bytes > limit && why == "" {
 			why = fmt.Sprintf(format, append(args, bytesText(limit))...)
 		}
 	}
 	for _, v := range u.spec.Volumes {
-		if e := v.EmptyDir; e != nil && !e.Memory && e.SizeLimit > 0 {
-			check(used().Volumes[v.Name], e.SizeLimit, "Usage of EmptyDir volume %q exceeds the limit %q.", v.Name)
+		if d := v.EmptyDir; d != nil && !d.Memory && d.SizeLimit > 0 {
+			check(used().Volumes[v.Name], d.SizeLimit, "Usage of EmptyDir volume %q exceeds the limit %q.", v.Name)
 		}
 	}
 	if limit := u.spec.Peak(func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit }); limit > 0 {
 		check(used().Bytes, limit, "Pod ephemeral local storage usage exceeds the total limit of containers %s.")
 	}
-	for _, in := range r.runningInstances(u.ref) {
+	for _, in := range e.pods.runningInstances(u.ref) {
 		if sc := u.spec.Container(in.Name); sc != nil && sc.Resources.EphemeralStorageLimit > 0 {
 			check(used().Instances[container.ContainerID(in.ID)], sc.Resources.EphemeralStorageLimit,
 				"Container %s exceeded its local ephemeral storage limit %q.", sc.Name)
@@ -116,7 +126,7 @@ func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	}
 	c.earliest, c.latest = nextMeasurement(begun, 0), nextMeasurement(begun, storageInterval)
 	if why != "" {
-		r.evict(ctx, u.ref, why)
+		e.pods.evict(ctx, u.ref, why)
 	}
 }
 

@@ -19,30 +19,34 @@ import (
 // change at the next start of a container.
 func (r *Runner) Configure(c podconfig.ConfigUpdate) {
 	r.builder.Configure(c)
-	wake.Notify(r.filesChanged)
+	wake.Notify(r.volumes.changed)
 }
 
-// project writes the files of a volume if they have changed since the last write.
-func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
-	files, err := r.builder.Files(p, v.Files)
+// volumeWriter keeps the files of ConfigMap, Secret, downward API and projected volumes up to date. It owns podEntry.written.
+type volumeWriter struct {
+	r *Runner
+	// changed is notified when the content of a volume may have changed.
+	changed chan struct{}
+}
+
+// write writes the files of a volume if they have changed since the last write.
+func (w volumeWriter) write(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
+	files, err := w.r.builder.Files(p, v.Files)
 	if err != nil {
 		return fmt.Errorf("volume %q: %w", v.Name, misconfigured{err})
 	}
-	r.mu.Lock()
+	w.r.mu.Lock()
 	now := volumeVersion{sandbox: pe.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
 	was := pe.written[v.Name]
-	r.mu.Unlock()
+	w.r.mu.Unlock()
 	if was == now {
 		return nil
 	}
-	if err := r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
+	if err := w.r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
 		return err
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if pe.written == nil {
-		pe.written = map[string]volumeVersion{}
-	}
+	w.r.mu.Lock()
+	defer w.r.mu.Unlock()
 	pe.written[v.Name] = now
 	return nil
 }
@@ -63,17 +67,17 @@ func sumOf(files []container.File) [sha256.Size]byte {
 	return [sha256.Size]byte(hash.Sum(nil))
 }
 
-// refreshFiles rewrites the volumes of running pods whenever their sources change, until ctx ends.
-func (r *Runner) refreshFiles(ctx context.Context) {
-	for wake.Wait(ctx, r.filesChanged) {
+// run rewrites the volumes of running pods whenever their sources change, until ctx ends.
+func (w volumeWriter) run(ctx context.Context) {
+	for wake.Wait(ctx, w.changed) {
 		type volumeOf struct {
 			pe *podEntry
 			p  *spec.Pod
 			v  *spec.Volume
 		}
 		var all []volumeOf
-		r.mu.Lock()
-		for _, pe := range r.pods {
+		w.r.mu.Lock()
+		for _, pe := range w.r.pods {
 			if !pe.active() {
 				continue
 			}
@@ -83,13 +87,13 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 				}
 			}
 		}
-		r.mu.Unlock()
+		w.r.mu.Unlock()
 		for _, x := range all {
-			err := r.project(ctx, x.pe, x.p, x.v)
+			err := w.write(ctx, x.pe, x.p, x.v)
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, podconfig.ErrConfigsUnknown) {
 				continue
 			}
-			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the volume keeps its old files
+			w.r.wg.Go(func() { w.warn(ctx, x.pe, err) }) // the volume keeps its old files
 		}
 	}
 }
@@ -98,15 +102,15 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 // "muster delete -f", which may delete a ConfigMap just before the pods that use it.
 const mountWarningDelay = 2 * time.Second
 
-// warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
-func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
+// warn records FailedMount after mountWarningDelay, unless the pod is terminating by then.
+func (w volumeWriter) warn(ctx context.Context, pe *podEntry, err error) {
 	if !wake.Sleep(ctx, mountWarningDelay) {
 		return
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	w.r.mu.Lock()
+	defer w.r.mu.Unlock()
 	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
-		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+		w.r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: "MountVolume.SetUp failed for " + err.Error()})
 	}
 }
 

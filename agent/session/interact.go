@@ -61,7 +61,7 @@ func (o *connection) exec(ctx context.Context, q *agentv1.ExecAsk, in *inbox, w 
 	if q.GetStdin() {
 		cmd.Stdin = in
 	}
-	code, err := o.deps.Pods.Exec(ctx, q.GetUid(), q.GetContainer(), cmd)
+	code, err := o.deps.Access.Exec(ctx, q.GetUid(), q.GetContainer(), cmd)
 	in.close(io.ErrClosedPipe) // discard further input
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func (o *connection) exec(ctx context.Context, q *agentv1.ExecAsk, in *inbox, w 
 
 // portForward copies data between the client and a pod's port until both directions are closed, one fails, or ctx ends.
 func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
-	conn, err := o.deps.Pods.Dial(ctx, q.GetUid(), int(q.GetPort()))
+	conn, err := o.deps.Access.Dial(ctx, q.GetUid(), int(q.GetPort()))
 	if err != nil {
 		in.close(io.ErrClosedPipe)
 		return err

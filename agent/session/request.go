@@ -45,7 +45,7 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		if q.Logs.GetSince() != nil {
 			opts.Since = time.Now().Add(-q.Logs.GetSince().AsDuration())
 		}
-		err = o.deps.Pods.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, chunkWriter(w.data))
+		err = o.deps.Access.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, chunkWriter(w.data))
 	case *agentv1.Ask_Results:
 		err = w.results(o.probeHistory(q.Results))
 	case *agentv1.Ask_History:
@@ -91,7 +91,7 @@ const historyAttempts = 8
 
 // sendHistory sends the past terminations and recent probe attempts of a pod's containers, one message per container.
 func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.HistoryAsk) error {
-	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
+	all, err := o.deps.Access.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
 		return err
 	}

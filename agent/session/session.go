@@ -87,6 +87,10 @@ type Pods interface {
 	Disconnected()
 	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)
 	Reopen() <-chan struct{}
+}
+
+// Access is implemented by runner.Access. The methods are documented on that type.
+type Access interface {
 	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
 	ContainerHistory(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
 	Exec(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
@@ -140,6 +144,7 @@ type Config struct {
 type Deps struct {
 	Lease   Lease
 	Pods    Pods
+	Access  Access
 	Probes  Probes
 	Results *Results
 	Events  Events

@@ -283,7 +283,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 			Network:      w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{
-			Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events),
+			Results: NewResults(), Lease: lease{w}, Pods: w, Access: w, Probes: w, Events: eventQueue(w.events),
 			Usage: w.usage, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(t.Context())

@@ -162,7 +162,7 @@ func newSimulatedAgent(
 		},
 		Welcomed: func(session.Welcome) {},
 	}, session.Deps{
-		Lease: a.lease, Pods: a.pods, Probes: a, Results: a.results,
+		Lease: a.lease, Pods: a.pods, Access: a.pods, Probes: a, Results: a.results,
 		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
 	})
 	a.pods.setState = a.results.SetState

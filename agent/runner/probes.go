@@ -1,0 +1,122 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/podconfig"
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/agent/probing/prober"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// probeSync passes the probes of pods to the prober, and watches their cost. Call its methods with Runner.mu held, because they read
+// and change a podEntry.
+type probeSync struct {
+	cfg  *Config
+	deps *Deps
+}
+
+// probeSettings records the settings that the runner last passed to the prober for one probe.
+type probeSettings struct {
+	row pod.Probe
+	ip  string
+}
+
+// apply adds, updates, removes and triggers the pod's probes according to the plan.
+func (s probeSync) apply(pe *podEntry, plan *pod.Plan) {
+	if len(plan.Probes) == 0 && len(pe.probes) == 0 {
+		return
+	}
+	gone := maps.Clone(pe.probes)
+	for _, row := range plan.Probes {
+		id := spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind}
+		state := probeSettings{row, plan.Status.PodIP}
+		delete(gone, id)
+		if pe.probes[id] == state {
+			continue
+		}
+		pe.probes[id] = state
+		sc := pe.pod.Spec.Container(row.Container)
+		s.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
+			Ports: sc.Ports, Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running,
+			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: s.dialer(pe)})
+	}
+	for id := range gone {
+		delete(pe.probes, id)
+		s.deps.Prober.Remove(id)
+	}
+	for _, row := range plan.Trigger {
+		s.deps.Prober.Trigger(spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind})
+	}
+}
+
+// checkCost returns warnings about containers whose probes use too much of their CPU limit.
+func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event) {
+	pe.nextCostCheck = now.Add(pod.CostWindow)
+	for _, c := range pe.pod.Spec.AllContainers() {
+		limit := c.Resources.Limits.MilliCPU
+		if limit <= 0 {
+			continue
+		}
+		spent, instance := map[spec.ProbeKind]pod.ProbeUsage{}, ""
+		for _, kind := range spec.ProbeKinds {
+			id := spec.ProbeID{PodUID: pe.ref.UID, Container: c.Name, Kind: kind}
+			if row, ok := pe.probes[id]; ok && row.row.Running {
+				instance = row.row.Instance
+				cpu, attempts := s.deps.ProbeUsage(id)
+				spent[kind] = pod.ProbeUsage{CPU: cpu, Attempts: attempts}
+			}
+		}
+		if instance == "" {
+			delete(pe.costs, c.Name)
+			continue
+		}
+		cost := pe.costs[c.Name]
+		if cost == nil {
+			cost = &pod.ProbeCost{}
+			pe.costs[c.Name] = cost
+		}
+		if e, expensive := cost.Check(now, instance, spent, limit, s.cfg.ProbeCPUWarning); expensive {
+			e.Container = c.Name
+			warnings = append(warnings, e)
+		}
+	}
+	return warnings
+}
+
+// dialer returns the function that connects to the host of a pod's probes and hooks. It returns nil if the pod shares the node's
+// network, because such a pod reaches everything that the agent reaches.
+func (s probeSync) dialer(pe *podEntry) attempt.DialFunc {
+	if !s.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
+		return nil
+	}
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		host, portText, _ := net.SplitHostPort(address)
+		port, _ := strconv.Atoi(portText)
+		ip, err := netip.ParseAddr(host)
+		// Validation allows only IP addresses and "localhost". Linux treats the unspecified address as loopback.
+		if ip = ip.WithZone("").Unmap(); err != nil || ip.IsUnspecified() {
+			ip = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+		}
+		switch {
+		case spec.IsMetadata(ip, port) && !s.cfg.AllowCloudMetadata:
+			return nil, errors.New(address + " is a cloud's metadata service: needs --allow-cloud-metadata on this node")
+		case !ip.IsLoopback() || s.deps.AllowsProbeHost(ip):
+			return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", address)
+		}
+		conn, err := s.deps.Runtime.Dial(ctx, pe.ref, port)
+		if err != nil {
+			return nil, fmt.Errorf("%w (%s is the pod's loopback; the node's needs --allow-probe-host on the coordinator)", err, host)
+		}
+		return conn.(*net.TCPConn), nil
+	}
+}
