@@ -86,6 +86,12 @@ linters:
           deny:
             - pkg: github.com/musterhq/muster
               desc: the fence is in the supervisor binary and imports the standard library only
+        proc:
+          list-mode: strict
+          files: ["${base-path}/internal/proc/*.go", "!$test"]
+          allow:
+            - $gostd
+            - golang.org/x/sys
         tiny:
           list-mode: strict
           files: ["${base-path}/agent/supervisor/*.go", "${base-path}/cmd/muster-supervisor/*.go", "!$test"]
@@ -95,6 +101,7 @@ linters:
             - github.com/musterhq/muster/internal/fence
             - github.com/musterhq/muster/internal/atomicfile
             - github.com/musterhq/muster/internal/dirtree
+            - github.com/musterhq/muster/internal/proc
             - github.com/musterhq/muster/internal/wake
             - github.com/musterhq/muster/agent/supervisor
             - github.com/musterhq/muster/agent/guard

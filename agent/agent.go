@@ -40,6 +40,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
@@ -195,8 +196,8 @@ func (a *Agent) openLease(context.Context) error {
 		return err
 	}
 	a.lease, err = lease.New(lease.Config{
-		Dir: a.dir.Path(), Here: fence.Incarnation{Boot: supervisor.BootID(), Directory: place.Directory, Machine: place.Machine},
-		Page: func() lease.Page { return a.guard.Page() }, Now: supervisor.Boottime,
+		Dir: a.dir.Path(), Here: fence.Incarnation{Boot: proc.BootID(), Directory: place.Directory, Machine: place.Machine},
+		Page: func() lease.Page { return a.guard.Page() }, Now: proc.Boottime,
 	}, newDataDirID)
 	if err == nil && a.lease.Moved() {
 		a.log.Warn("the data directory has been copied or moved: the node can join once the original's lease has expired",

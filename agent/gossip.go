@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/session"
-	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -70,7 +70,7 @@ func (g *gossip) runMember(ctx context.Context) error {
 	m, err := membership.New(membership.Config{
 		Name: g.cfg.Node, Cluster: welcome.ClusterID, Key: welcome.GossipKey, Sockets: g.sockets, Advertise: g.address.String(),
 		Meta: membership.Meta{
-			Role: membership.Agent, BootID: strings.ReplaceAll(supervisor.BootID(), "-", ""),
+			Role: membership.Agent, BootID: strings.ReplaceAll(proc.BootID(), "-", ""),
 			Zone: g.cfg.Labels["topology.kubernetes.io/zone"], Guard: g.advertised().Guard, HTTP: g.advertised().HTTP,
 		},
 		Seeds: func() []string { return g.welcome.Load().GossipSeeds },

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -21,7 +21,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), MaxPods: container.MaxPods,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList,
 		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
-		BootID: supervisor.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
+		BootID: proc.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: podconfig.WithResolvedPaths(a.cfg.HostPathAllow),
 		HostPolicy: a.hostPolicy(),
 	}

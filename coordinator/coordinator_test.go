@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -24,6 +23,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 func TestADiskThatFillsUpIsReportedInTime(t *testing.T) {
@@ -131,14 +131,10 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 }
 
 func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
-	dir, elsewhere, boots := t.TempDir(), t.TempDir(), t.TempDir()
+	dir, elsewhere := t.TempDir(), t.TempDir()
 	name := func(dir, boot string) string {
 		t.Helper()
-		file := filepath.Join(boots, boot)
-		if err := os.WriteFile(file, []byte(boot+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		is, err := directoryIdentity(dir, file)
+		is, err := directoryIdentity(dir, boot)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -156,6 +152,9 @@ func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
 	}
 	if name(dir, "there") == first { // simulates a cloned disk image, where only the boot ID differs
 		t.Errorf("a copy on another machine has the same identity %q", first)
+	}
+	if is, err := directoryIdentity(dir, proc.UnknownBoot); err == nil {
+		t.Errorf("got the identity %q without a boot ID", is)
 	}
 }
 

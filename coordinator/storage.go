@@ -14,8 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/election/activelock"
@@ -26,6 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -70,7 +69,7 @@ func (r *run) prepareStore() (err error) {
 
 // claimExternalStore connects to the external etcd and waits until no other coordinator is active on it.
 func (r *run) claimExternalStore(ctx context.Context) error {
-	home, err := directoryIdentity(r.dir.Path(), "/proc/sys/kernel/random/boot_id")
+	home, err := directoryIdentity(r.dir.Path(), proc.BootID())
 	if err != nil {
 		return err
 	}
@@ -86,7 +85,7 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 	if used, _, err := r.db.List(ctx, store.Config); err == nil && len(used) > 0 && r.secretKey.New() {
 		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
-	r.claim, err = activelock.Wait(ctx, activelock.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
+	r.claim, err = activelock.Wait(ctx, activelock.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: proc.Boottime}, r.db, r.log)
 	// Restart the clock that measures lease expiry. The time spent waiting must not count, because another coordinator may have
 	// renewed node leases during that time.
 	r.start = time.Now()
@@ -212,32 +211,22 @@ func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger
 	}
 }
 
-// boottime reads CLOCK_BOOTTIME, which keeps counting while the machine is suspended.
-func boottime() time.Duration {
-	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		panic("read CLOCK_BOOTTIME: " + err.Error()) // all supported kernels have this clock
-	}
-	return time.Duration(now.Nano())
-}
-
 // directoryIDFile stores the random ID of a data directory.
 const directoryIDFile = "directory.id"
 
 // directoryIdentity returns a string that identifies a data directory. It combines the directory's ID, the boot ID and the
 // directory's location on disk. A copy of the directory must get a different identity, because two coordinators can run on the
 // original and the copy at the same time.
-func directoryIdentity(dir, bootFile string) (string, error) {
-	boot, err := os.ReadFile(bootFile)
-	if err != nil {
-		return "", fmt.Errorf("read the boot ID: %w", err)
+func directoryIdentity(dir, boot string) (string, error) {
+	if boot == proc.UnknownBoot {
+		return "", errors.New("cannot read the boot ID in /proc/sys/kernel/random/boot_id")
 	}
 	at, err := datadir.LocationOf(dir)
 	if err != nil {
 		return "", err
 	}
 	id, err := directoryID(dir)
-	return fmt.Sprintf("%s %s %s", id, strings.TrimSpace(string(boot)), at.Directory), err
+	return fmt.Sprintf("%s %s %s", id, boot, at.Directory), err
 }
 
 // directoryID returns the ID of a data directory, and creates it on first use.

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -129,7 +130,7 @@ func (c *Client) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	me, err := supervisor.ReadStat(os.Getpid())
+	me, err := proc.ReadStat(os.Getpid())
 	if err != nil {
 		conn.Close()
 		return err
@@ -151,7 +152,7 @@ func (c *Client) connect(ctx context.Context) error {
 	pid, e1 := strconv.Atoi(f[0])
 	start, e2 := strconv.ParseUint(f[1], 10, 64)
 	node, e3 := strconv.Atoi(f[3])
-	rec := supervisor.ProcessRecord{PID: pid, StartTime: start, BootID: supervisor.BootID()}
+	rec := supervisor.ProcessRecord{PID: pid, StartTime: start, BootID: proc.BootID()}
 	if err := errors.Join(e1, e2, e3); err != nil || !rec.Alive() {
 		conn.Close()
 		return errors.New("guard: unexpected response " + strconv.Quote(reply))

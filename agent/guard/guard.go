@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/connlimit"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // The guard's files in the data directory.
@@ -136,11 +137,11 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 	if err := unix.Flock(s.lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return nil, errBusy
 	}
-	st, err := supervisor.ReadStat(os.Getpid())
+	st, err := proc.ReadStat(os.Getpid())
 	if err != nil {
 		return nil, err
 	}
-	s.self = supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID(), Version: supervisor.Version}
+	s.self = supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: proc.BootID(), Version: supervisor.Version}
 	if s.page, err = openPage(liveSupervisors()); err != nil {
 		return nil, err
 	}
@@ -364,7 +365,7 @@ func (s *server) readStatus() string {
 	s.mu.Lock()
 	agent := s.agent
 	s.mu.Unlock()
-	a := fence.GuardStatus{BootID: supervisor.BootID(), Agent: fence.AgentDead, Supervisors: len(liveSupervisors())}
+	a := fence.GuardStatus{BootID: proc.BootID(), Agent: fence.AgentDead, Supervisors: len(liveSupervisors())}
 	switch {
 	case !agent.Alive():
 	case agent.Stopped():
@@ -437,7 +438,7 @@ func (s *server) register(pid, start string, loopback bool, listen string) (stri
 	if err != nil {
 		return "", errors.New("start: want a number")
 	}
-	agent := supervisor.ProcessRecord{PID: n, StartTime: ticks, BootID: supervisor.BootID()}
+	agent := supervisor.ProcessRecord{PID: n, StartTime: ticks, BootID: proc.BootID()}
 	if !agent.Alive() {
 		return "", errors.New("no such agent")
 	}

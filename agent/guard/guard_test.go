@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 func TestMain(m *testing.M) {
@@ -128,7 +129,7 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 		return a
 	}
 	if got := status(); got.Agent != fence.AgentRunning || got.Supervisors != 0 ||
-		got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
+		got.BootID != strings.ReplaceAll(proc.BootID(), "-", "") {
 		t.Errorf("got %+v", got)
 	}
 	// Two sleep processes act as a supervisor and the agent.
@@ -162,20 +163,20 @@ func sleeper(t *testing.T) *exec.Cmd {
 }
 
 // record creates a pod directory that names proc as its supervisor.
-func record(t *testing.T, dir, name string, proc *exec.Cmd) {
+func record(t *testing.T, dir, name string, cmd *exec.Cmd) {
 	t.Helper()
 	pod := filepath.Join(dir, "pods", name)
 	if err := os.MkdirAll(pod, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	st, err := supervisor.ReadStat(proc.Process.Pid)
+	st, err := proc.ReadStat(cmd.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
 	uid, epoch, _ := strings.Cut(name, "-")
 	n, _ := strconv.ParseInt(epoch, 10, 64)
 	rec := supervisor.PodRecord{UID: uid, Epoch: n}
-	sup := supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID()}
+	sup := supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: proc.BootID()}
 	if err := rec.Write(pod); err != nil {
 		t.Fatal(err)
 	}
@@ -185,9 +186,9 @@ func record(t *testing.T, dir, name string, proc *exec.Cmd) {
 }
 
 // register registers proc as the guard's agent.
-func register(t *testing.T, dir string, proc *exec.Cmd) {
+func register(t *testing.T, dir string, cmd *exec.Cmd) {
 	t.Helper()
-	st, err := supervisor.ReadStat(proc.Process.Pid)
+	st, err := proc.ReadStat(cmd.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -392,7 +393,7 @@ func TestStuckGuardIsReplaced(t *testing.T) {
 	suspend(t, stuck.PID)
 	c := ensure(t, dir)
 	if c.Info().PID == stuck.PID || stuck.Alive() {
-		stat, err := supervisor.ReadStat(stuck.PID)
+		stat, err := proc.ReadStat(stuck.PID)
 		t.Errorf("the stuck guard was not killed and replaced: %d (%+v, %v), now %+v", stuck.PID, stat, err, c.Info())
 	}
 }

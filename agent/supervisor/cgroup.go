@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // CgroupDir is the path at which a container that runs from an image sees its own cgroups.
@@ -28,12 +30,8 @@ func oomKills(file string) int64 {
 	if file == "" {
 		return 0
 	}
-	var b [1024]byte
-	n, err := readSmall(file, b[:])
-	if err != nil {
-		return 0
-	}
-	for line := range strings.Lines(string(b[:n])) {
+	text, _ := proc.ReadFile(file)
+	for line := range strings.Lines(text) {
 		if rest, ok := strings.CutPrefix(line, "oom_kill "); ok {
 			kills, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
 			return kills

@@ -17,6 +17,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // maxExecs limits the concurrent exec connections of one container. Further connections are refused.
@@ -302,7 +304,7 @@ func (p *execServer) killExec(pid int, marker string) {
 		for m := range FindByEnv(killTimeout/10, marker) {
 			in[m] = true
 		}
-		all := Stats()
+		all := proc.Stats()
 		for grown := true; grown; {
 			grown = false
 			for _, s := range all {

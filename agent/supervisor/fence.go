@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // guardTimeout is how long to wait for the guard's response, which gives access to the lease deadlines in shared memory.
@@ -65,7 +66,7 @@ func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for {
-		switch step := f.steps.Next(Boottime(), f.deadline()); step.Action {
+		switch step := f.steps.Next(proc.Boottime(), f.deadline()); step.Action {
 		case fence.Publish:
 			f.page.publish(f.pod.rec.FenceSlot, step.At)
 		case fence.Arm:
@@ -84,7 +85,7 @@ func (f *podFence) advance() (fence.Step, error) {
 func (f *podFence) mayStart() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.steps.MayStart(Boottime(), f.deadline()) {
+	if !f.steps.MayStart(proc.Boottime(), f.deadline()) {
 		return newError(CodeFenced, "lease expired, or ends within "+fence.MinTimeToStart.String())
 	}
 	return nil
@@ -100,7 +101,7 @@ func (f *podFence) run() {
 		if step.Action == fence.Term {
 			break
 		}
-		time.Sleep(step.Until - Boottime())
+		time.Sleep(step.Until - proc.Boottime())
 	}
 	p := f.pod
 	p.mu.Lock()

@@ -9,36 +9,9 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
-
-// mountInfo is one line of /proc/self/mountinfo.
-type mountInfo struct {
-	id     uint64
-	device string // the file system, as MAJOR:MINOR
-	root   string // the mounted directory, relative to the root of its own file system
-	point  string // the mount point
-}
-
-func mountTable() ([]mountInfo, error) {
-	text, err := readText("/proc/self/mountinfo")
-	if err != nil {
-		return nil, err
-	}
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	var all []mountInfo
-	for line := range strings.Lines(text) {
-		f := strings.Split(line, " ") // split only at spaces, because a path may contain other white space
-		if len(f) < 5 {
-			continue
-		}
-		id, err := strconv.ParseUint(f[0], 10, 64)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, mountInfo{id: id, device: f[2], root: unescape.Replace(f[3]), point: unescape.Replace(f[4])})
-	}
-	return all, nil
-}
 
 // location describes where a file is. It has two paths: one as this process sees it, and one from the root of the file's own file system.
 type location struct {
@@ -49,15 +22,15 @@ type location struct {
 	mount  uint64
 }
 
-func locate(path string, table []mountInfo) (location, error) {
+func locate(path string, table []proc.Mount) (location, error) {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_INO|unix.STATX_MNT_ID, &st); err != nil {
 		return location{}, err
 	}
 	for _, m := range table {
-		if m.id == st.Mnt_id {
-			rel, err := filepath.Rel(m.point, path)
-			return location{device: m.device, root: filepath.Join(m.root, rel), path: path, inode: st.Ino, mount: m.id}, err
+		if m.ID == st.Mnt_id {
+			rel, err := filepath.Rel(m.Point, path)
+			return location{device: m.Device, root: filepath.Join(m.Root, rel), path: path, inode: st.Ino, mount: m.ID}, err
 		}
 	}
 	return location{}, errors.New(path + " is on no known mount")
@@ -84,7 +57,7 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	if len(dirs) == 0 {
 		return h, nil
 	}
-	table, err := mountTable()
+	table, err := proc.ReadMounts(proc.Mountinfo)
 	if err != nil {
 		return nil, err
 	}
@@ -158,29 +131,29 @@ func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil
 	}
-	table, err := mountTable()
+	table, err := proc.ReadMounts(proc.Mountinfo)
 	if err != nil {
 		return err
 	}
 	for _, m := range table {
 		for _, d := range h.dirs {
-			if m.device != d.device || !within(m.point, top) {
+			if m.Device != d.device || !within(m.Point, top) {
 				continue
 			}
-			at := m.point
-			inside := within(m.root, d.root) && m.root != d.root
-			if inside && (!h.data[d.path] || within(m.root, h.pod.root)) {
+			at := m.Point
+			inside := within(m.Root, d.root) && m.Root != d.root
+			if inside && (!h.data[d.path] || within(m.Root, h.pod.root)) {
 				continue
 			}
 			if !inside {
-				if !within(d.root, m.root) {
+				if !within(d.root, m.Root) {
 					continue
 				}
-				at = filepath.Join(m.point, strings.TrimPrefix(d.root, m.root))
+				at = filepath.Join(m.Point, strings.TrimPrefix(d.root, m.Root))
 			}
 			// Skip the path if another mount already covers it.
 			seen, err := locate(at, table)
-			if err != nil || seen.mount != m.id || !inside && seen.inode != d.inode {
+			if err != nil || seen.mount != m.ID || !inside && seen.inode != d.inode {
 				continue
 			}
 			if err := maskPath(at); err != nil {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // instance is one run of a container.
@@ -382,7 +383,7 @@ func (in *instance) termLocked() {
 	}
 	if fd, err := unix.PidfdOpen(in.main, 0); err == nil {
 		defer unix.Close(fd)
-		if st, err := ReadStat(in.main); err == nil && st.PPID == in.pid {
+		if st, err := proc.ReadStat(in.main); err == nil && st.PPID == in.pid {
 			unix.PidfdSendSignal(fd, in.stopSignal, nil, 0)
 			return
 		}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const (
@@ -69,7 +70,7 @@ func MapPage(fd int) (*MappedPage, error) {
 // bootTag returns a nonzero hash of the boot ID.
 func bootTag() uint64 {
 	var tag uint64
-	for _, c := range strings.ReplaceAll(BootID(), "-", "") {
+	for _, c := range strings.ReplaceAll(proc.BootID(), "-", "") {
 		tag = tag*31 + uint64(c)
 	}
 	return tag | 1
@@ -104,13 +105,13 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline writes a pod's lease deadline to the given slot. The deadline is on the [Boottime] clock. Only the agent may call
+// SetDeadline writes a pod's lease deadline to the given slot. The deadline is on the [proc.Boottime] clock. Only the agent may call
 // SetDeadline.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline returns the lease deadline in the given slot, on the [Boottime] clock. It returns 0 if the slot is not reserved for the
+// Deadline returns the lease deadline in the given slot, on the [proc.Boottime] clock. It returns 0 if the slot is not reserved for the
 // given epoch. The pod must then not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
@@ -120,13 +121,13 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns the deadline that the slot's supervisor has published for its kill timer, on the [Boottime] clock. The timer kills
+// Armed returns the deadline that the slot's supervisor has published for its kill timer, on the [proc.Boottime] clock. The timer kills
 // the pod fence.KillLead before that deadline. Armed returns 0 if no deadline was published.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest time until which any fenced pod may run, on the [Boottime] clock. It is the maximum of the granted and
+// Latest returns the latest time until which any fenced pod may run, on the [proc.Boottime] clock. It is the maximum of the granted and
 // the armed deadlines in all slots, including slots of pods that the agent does not know.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
@@ -145,7 +146,7 @@ func (p *MappedPage) publish(slot int, at time.Duration) {
 // Expired reports whether the kill timer of the given slot has expired. It returns false if the slot belongs to another epoch.
 func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	armed := p.Armed(slot)
-	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && Boottime() >= armed-fence.KillLead
+	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && proc.Boottime() >= armed-fence.KillLead
 }
 
 // FetchPage gets the shared memory with the lease deadlines from the node's guard, and maps it. The guard's socket is in dataDir.

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -118,7 +119,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, nil, os.NewSyscallError("become subreaper", err)
 	}
-	st, err := ReadStat(os.Getpid())
+	st, err := proc.ReadStat(os.Getpid())
 	if err != nil {
 		return nil, nil, err
 	}
@@ -147,7 +148,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := enterNamespaces(&rec); err != nil {
 		return nil, nil, err
 	}
-	sr := ProcessRecord{PID: os.Getpid(), StartTime: st.StartTime, BootID: BootID(), Fence: fenceKind, Version: Version}
+	sr := ProcessRecord{PID: os.Getpid(), StartTime: st.StartTime, BootID: proc.BootID(), Fence: fenceKind, Version: Version}
 	if err := sr.Write(SupervisorFile); err != nil {
 		return nil, nil, err
 	}
@@ -211,7 +212,7 @@ func (p *pod) reap() {
 // orphans returns the processes that are left over from containers whose init process has exited. It searches the descendants of
 // the supervisor and of the pod's PID 1.
 func (p *pod) orphans() iter.Seq[int] {
-	all := Stats()
+	all := proc.Stats()
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -224,7 +225,7 @@ func (p *pod) orphans() iter.Seq[int] {
 	for _, in := range p.newest {
 		// Skip the processes of a starting container. They would look like orphans until its init process is in p.children.
 		if in.starting {
-			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
+			all = slices.DeleteFunc(all, func(s proc.Stat) bool { return s.Session == in.setup })
 		}
 	}
 	in := map[int]bool{}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // The file names in a pod's directory. The package comment describes the layout.
@@ -318,10 +319,10 @@ func ReadProcessRecord(path string) (ProcessRecord, error) {
 
 // Alive reports whether a process with this boot ID, PID and start time exists and is not a zombie.
 func (s *ProcessRecord) Alive() bool {
-	if s.PID <= 0 || s.BootID != BootID() {
+	if s.PID <= 0 || s.BootID != proc.BootID() {
 		return false
 	}
-	st, err := ReadStat(s.PID)
+	st, err := proc.ReadStat(s.PID)
 	return err == nil && st.StartTime == s.StartTime && !st.Dead()
 }
 
@@ -403,8 +404,8 @@ func (r record) newerThan(o record) bool {
 
 // Stopped reports whether the process exists and is suspended.
 func (s *ProcessRecord) Stopped() bool {
-	st, err := ReadStat(s.PID)
-	return err == nil && st.StartTime == s.StartTime && s.BootID == BootID() && st.Stopped()
+	st, err := proc.ReadStat(s.PID)
+	return err == nil && st.StartTime == s.StartTime && s.BootID == proc.BootID() && st.Stopped()
 }
 
 // Kill sends SIGKILL to the process. It does nothing if the process has exited, even if its PID was reused.

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. It is the usual limit under Docker.
@@ -43,7 +45,7 @@ func setUp(serverArgv []string) error {
 		return err
 	}
 	// Open the host's files first, because the mounts may hide them.
-	maps, err := readText("/proc/self/maps")
+	maps, err := proc.ReadFile("/proc/self/maps")
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 func TestMain(m *testing.M) {
@@ -47,7 +48,7 @@ func TestBinarySizeAndImportsAreLimited(t *testing.T) {
 		"github.com/musterhq/muster/agent/guard": true, "github.com/musterhq/muster/internal/fence": true,
 		"github.com/musterhq/muster/internal/spec": true, "github.com/musterhq/muster/internal/atomicfile": true,
 		"github.com/musterhq/muster/internal/connlimit": true, "github.com/musterhq/muster/internal/dirtree": true,
-		"github.com/musterhq/muster/internal/wake": true, "golang.org/x/sys/unix": true,
+		"github.com/musterhq/muster/internal/wake": true, "github.com/musterhq/muster/internal/proc": true, "golang.org/x/sys/unix": true,
 	}
 	for line := range strings.Lines(string(out)) {
 		line = strings.TrimSpace(line)
@@ -188,11 +189,11 @@ func TestSecondSupervisorOfAPodIsRefused(t *testing.T) {
 
 func TestRecordDetectsPIDReuse(t *testing.T) {
 	self := os.Getpid()
-	st, err := supervisor.ReadStat(self)
+	st, err := proc.ReadStat(self)
 	if err != nil {
 		t.Fatal(err)
 	}
-	rec := supervisor.ProcessRecord{PID: self, StartTime: st.StartTime, BootID: supervisor.BootID()}
+	rec := supervisor.ProcessRecord{PID: self, StartTime: st.StartTime, BootID: proc.BootID()}
 	if !rec.Alive() {
 		t.Error("this process is not alive")
 	}

@@ -8,16 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend. All lease deadlines on a node
-// use this clock.
-func Boottime() time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic("CLOCK_BOOTTIME: " + err.Error())
-	}
-	return time.Duration(ts.Nano())
-}
-
 // killTimer is a POSIX timer that sends SIGKILL to this process. It works even if the process is suspended or stuck.
 type killTimer struct{ id int32 }
 

@@ -1,12 +1,14 @@
 package datadir
 
 import (
-	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // defaultRoot is the parent of the data directories in a standard installation. See docs/operations.md.
@@ -67,17 +69,11 @@ func lockedDirs() (dirs []string) {
 	if err != nil {
 		return nil
 	}
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, p := range processes {
-		argv, err := os.ReadFile(filepath.Join(p, "cmdline"))
-		if err != nil {
+	for _, pid := range proc.PIDs() {
+		if argv := proc.Cmdline(pid); len(argv) < 2 || Kind(argv[1]) != Coordinator && Kind(argv[1]) != Agent {
 			continue
 		}
-		_, argv, _ = bytes.Cut(argv, []byte{0})
-		command, _, _ := bytes.Cut(argv, []byte{0})
-		if c := Kind(command); c != Coordinator && c != Agent {
-			continue
-		}
+		p := fmt.Sprint("/proc/", pid)
 		if namespace, err := os.Readlink(filepath.Join(p, "ns/pid")); err != nil || namespace != own {
 			continue
 		}

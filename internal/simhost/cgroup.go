@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // cgroupPrefix is the name prefix of a host's cgroup. It is followed by the PID of the process that created the host.
@@ -29,30 +31,16 @@ type hierarchy struct {
 }
 
 // hierarchies lists the mounted cgroup hierarchies.
-func hierarchies() ([]hierarchy, error) {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return nil, err
-	}
-	cgroups, err := os.ReadFile("/proc/self/cgroup")
-	if err != nil {
-		return nil, err
-	}
-	var found []hierarchy
-	for line := range strings.Lines(string(cgroups)) {
-		parts := strings.SplitN(strings.TrimSpace(line), ":", 3) // id, controllers, path
-		if len(parts) != 3 {
-			return nil, fmt.Errorf("/proc/self/cgroup: malformed line %q", line)
-		}
-		h := hierarchy{options: parts[1]}
-		for mount := range strings.Lines(string(mounts)) {
-			left, right, _ := strings.Cut(mount, " - ")
-			where, what := strings.Fields(left), strings.Fields(right)
-			if len(where) < 5 || len(what) < 3 || !h.matches(what[0], what[2]) {
+func hierarchies() (found []hierarchy, err error) {
+	mounts, err := proc.ReadMounts(proc.Mountinfo)
+	for _, g := range proc.Cgroups() {
+		h := hierarchy{options: g.Controllers}
+		for _, m := range mounts {
+			if !h.matches(m) {
 				continue
 			}
-			h.mount, h.own = where[4], ""
-			if below, ok := strings.CutPrefix(parts[2], strings.TrimSuffix(where[3], "/")); ok {
+			h.mount, h.own = m.Point, ""
+			if below, ok := strings.CutPrefix(g.Path, strings.TrimSuffix(m.Root, "/")); ok {
 				h.own = filepath.Join(h.mount, below)
 			}
 		}
@@ -60,16 +48,16 @@ func hierarchies() ([]hierarchy, error) {
 			found = append(found, h)
 		}
 	}
-	return found, nil
+	return found, err
 }
 
-// matches reports whether a mount with the given file system type and options belongs to h.
-func (h hierarchy) matches(kind, options string) bool {
+// matches reports whether a mount belongs to h.
+func (h hierarchy) matches(m proc.Mount) bool {
 	if h.options == "" {
-		return kind == "cgroup2"
+		return m.Type == "cgroup2"
 	}
-	has := strings.Split(options, ",")
-	return kind == "cgroup" && !slices.ContainsFunc(strings.Split(h.options, ","), func(o string) bool { return !slices.Contains(has, o) })
+	missing := func(option string) bool { return !slices.Contains(m.Options, option) }
+	return m.Type == "cgroup" && !slices.ContainsFunc(strings.Split(h.options, ","), missing)
 }
 
 // cgroups lists the cgroups of a host, one per hierarchy.

@@ -5,15 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const runTimeout = 10 * time.Second
@@ -116,18 +116,10 @@ func (n *Net) Processes(name string) ([]Process, error) {
 	if h.init == nil {
 		return nil, nil
 	}
-	dirs, err := filepath.Glob("/proc/[0-9]*")
-	if err != nil {
-		return nil, err
-	}
 	var found []Process
-	for _, d := range dirs {
-		pid, err := strconv.Atoi(filepath.Base(d))
-		if err != nil || !h.has(pid) {
-			continue
-		}
-		if b, err := os.ReadFile(d + "/cmdline"); err == nil && len(b) > 0 { // skip processes that have exited
-			found = append(found, Process{pid, strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")})
+	for _, pid := range slices.DeleteFunc(proc.PIDs(), func(pid int) bool { return !h.has(pid) }) {
+		if argv := proc.Cmdline(pid); argv != nil { // skip processes that have exited
+			found = append(found, Process{pid, argv})
 		}
 	}
 	return found, nil

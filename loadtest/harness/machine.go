@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // SelfCPUTime returns the user and system time of this process.
@@ -67,11 +69,8 @@ func parseBusyTime(stat string, cpu int) (time.Duration, error) {
 	if _, err := fmt.Sscan(fields, &user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal); err != nil {
 		return 0, fmt.Errorf("read cpu%d in /proc/stat: %w", cpu, err)
 	}
-	return time.Duration(user+nice+system+irq+softirq+steal) * (time.Second / ticksPerSecond), nil
+	return time.Duration(user+nice+system+irq+softirq+steal) * proc.Tick, nil
 }
-
-// ticksPerSecond is the kernel's USER_HZ, which is 100 on every architecture that muster runs on.
-const ticksPerSecond = 100
 
 // Machine describes the machine that ran a test.
 type Machine struct {

@@ -15,13 +15,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/simhost/simhosttest"
 )
 
@@ -536,18 +536,10 @@ func mentions(argv []string, dir string) bool {
 	return false
 }
 
-func (c *Cluster) find(match func(argv []string) bool) []int {
-	dirs, _ := filepath.Glob("/proc/[0-9]*")
-	var pids []int
-	for _, d := range dirs {
-		b, err := os.ReadFile(d + "/cmdline")
-		if err != nil || len(b) == 0 {
-			continue
-		}
-		if match(strings.Split(strings.TrimRight(string(b), "\x00"), "\x00")) {
-			if pid, err := strconv.Atoi(filepath.Base(d)); err == nil {
-				pids = append(pids, pid)
-			}
+func (c *Cluster) find(match func(argv []string) bool) (pids []int) {
+	for _, pid := range proc.PIDs() {
+		if argv := proc.Cmdline(pid); argv != nil && match(argv) {
+			pids = append(pids, pid)
 		}
 	}
 	return pids

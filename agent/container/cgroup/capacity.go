@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const unlimited = math.MaxInt64
@@ -24,16 +26,14 @@ func (m *Manager) Capacity() (memoryBytes, pids int64) {
 
 // lowestLimit returns the lowest value of a controller's file in this process's cgroup, in Config.Parent, and in their ancestors.
 func (m *Manager) lowestLimit(controller, file, key string) int64 {
-	text, _ := readFile("/proc/self/cgroup", nil) // the file is missing if the kernel has no cgroups
 	mount, own := m.v2, ""
-	for line := range strings.Lines(string(text)) {
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3) // hierarchy, v1 controllers, path
-		if v1 := m.v1[controller]; len(f) == 3 && v1 != "" && slices.Contains(strings.Split(f[1], ","), controller) {
-			mount, own = v1, f[2]
+	for _, g := range proc.Cgroups() {
+		if v1 := m.v1[controller]; v1 != "" && slices.Contains(strings.Split(g.Controllers, ","), controller) {
+			mount, own = v1, g.Path
 			break
 		}
-		if len(f) == 3 && f[1] == "" {
-			own = f[2]
+		if g.Controllers == "" {
+			own = g.Path
 		}
 	}
 	lowest := readOr(unlimited, mount, file, key)

@@ -21,6 +21,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 var (
@@ -84,14 +86,14 @@ func New(cfg Config) (*Manager, error) {
 	if !filepath.IsAbs(cfg.Parent) || filepath.Clean(cfg.Parent) != cfg.Parent || cfg.Parent == "/" {
 		return nil, fmt.Errorf("parent %q of cgroups is not a clean absolute path below /", cfg.Parent)
 	}
-	text, err := os.ReadFile(cmp.Or(cfg.Mountinfo, "/proc/self/mountinfo"))
+	mounts, err := proc.ReadMounts(cmp.Or(cfg.Mountinfo, proc.Mountinfo))
 	if err != nil {
 		return nil, fmt.Errorf("read mount table: %w", err)
 	}
 	hash := fnv.New64a()
 	hash.Write([]byte(filepath.Clean(cfg.DataDir)))
 	root := filepath.Join(cfg.Parent, fmt.Sprintf("%016x", hash.Sum64()))
-	v1, v2 := hierarchies(string(text))
+	v1, v2 := hierarchies(mounts)
 
 	m := &Manager{root: Group{Dirs: map[string]string{}}, parent: Group{Dirs: map[string]string{}}, v1: v1, v2: v2, parentPath: cfg.Parent}
 	usableV2, reasonsV2 := makeRootV2(v2, root)
@@ -140,7 +142,7 @@ func (m *Manager) hasV2Builtin(name string) bool {
 
 // hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy is mounted several times, its
 // last mount under /sys/fs/cgroup is used. If it has no mount there, its last mount elsewhere is used.
-func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
+func hierarchies(mounts []proc.Mount) (v1 map[string]string, v2 string) {
 	const usual = "/sys/fs/cgroup"
 	better := func(old, point string) string {
 		if strings.HasPrefix(old, usual) && !strings.HasPrefix(point, usual) {
@@ -149,21 +151,14 @@ func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 		return point
 	}
 	v1 = map[string]string{}
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	for line := range strings.Lines(mountinfo) {
-		left, right, _ := strings.Cut(line, " - ")
-		mount, system := strings.Fields(left), strings.Fields(right)
-		if len(mount) < 5 || len(system) < 3 {
-			continue
-		}
-		point := unescape.Replace(mount[4])
-		switch system[0] {
+	for _, m := range mounts {
+		switch m.Type {
 		case "cgroup2":
-			v2 = better(v2, point)
+			v2 = better(v2, m.Point)
 		case "cgroup":
-			for option := range strings.SplitSeq(system[2], ",") {
+			for _, option := range m.Options {
 				if slices.Contains(controllers, option) {
-					v1[option] = better(v1[option], point)
+					v1[option] = better(v1[option], m.Point)
 				}
 			}
 		}

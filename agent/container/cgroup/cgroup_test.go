@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 func TestSharesWeightAndQuotaMatchKubernetes(t *testing.T) {
@@ -255,7 +257,13 @@ func TestHierarchiesParsesMountinfo(t *testing.T) {
 39 31 0:31 / /sys/fs/cgroup/pids/new rw - cgroup cgroup rw,pids
 41 31 0:38 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw
 `
-	v1, v2 := hierarchies(info)
+	dir := t.TempDir()
+	tree{t: t}.file(dir, "mountinfo", info)
+	mounts, err := proc.ReadMounts(filepath.Join(dir, "mountinfo"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	v1, v2 := hierarchies(mounts)
 	if diff := cmp.Diff(map[string]string{"cpu": "/sys/fs/cgroup/cpu,cpuacct", "cpuacct": "/sys/fs/cgroup/cpu,cpuacct",
 		"memory": "/sys/fs/cgroup/memory", "pids": "/sys/fs/cgroup/pids/new"}, v1); diff != "" || v2 != "/sys/fs/cgroup/unified" {
 		t.Errorf("version 2 at %q, version 1 -want +got:\n%s", v2, diff)

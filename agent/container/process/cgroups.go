@@ -3,7 +3,6 @@ package process
 import (
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -12,6 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -106,13 +106,10 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 // agentCgroups maps each cgroup v1 controller to the directory of the agent's own cgroup. If muster does not manage a controller,
 // containers stay in the agent's cgroup for that controller.
 var agentCgroups = sync.OnceValue(func() map[string]string {
-	text, _ := os.ReadFile("/proc/self/cgroup")
 	dirs := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 {
-			for controller := range strings.SplitSeq(f[1], ",") {
-				dirs[controller] = filepath.Join(supervisor.CgroupDir, controller, f[2])
-			}
+	for _, g := range proc.Cgroups() {
+		for controller := range strings.SplitSeq(g.Controllers, ",") {
+			dirs[controller] = filepath.Join(supervisor.CgroupDir, controller, g.Path)
 		}
 	}
 	return dirs

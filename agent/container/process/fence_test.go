@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/guard"
-	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const killLead = fence.KillLead
@@ -48,7 +48,7 @@ func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (
 	change = append(change, func(c *process.Config) { c.Fence = g })
 	b := &fixture{Runtime: start(t, dir, change...), t: t, ctx: ctx, ref: newRef(), dir: dir}
 	g.Page().Assign(3, b.ref.Epoch)
-	g.Page().SetDeadline(3, supervisor.Boottime()+left)
+	g.Page().SetDeadline(3, proc.Boottime()+left)
 	return b, g
 }
 
@@ -112,14 +112,14 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 		t.Fatalf("%+v, %v", p, err)
 	}
 	c, last := b.writers()
-	deadline := time.Now().Add(g.Page().Deadline(3, b.ref.Epoch) - supervisor.Boottime())
+	deadline := time.Now().Add(g.Page().Deadline(3, b.ref.Epoch) - proc.Boottime())
 	sup := b.supervisor()
 	if err := syscall.Kill(sup.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	b.until("the process to be suspended", func() bool { return sup.Stopped() })
 	// Extending the lease has no effect now. A suspended supervisor cannot reset the timer that kills the pod.
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour)
+	g.Page().SetDeadline(3, proc.Boottime()+time.Hour)
 	b.until("the pod's death", func() bool { return b.listedPod().Dead })
 	// The container's last write must be shortly before the lease deadline. Allow it to be a few seconds early, because a busy
 	// machine may stall the container.
@@ -214,12 +214,12 @@ func TestPodRunsWhileDeadlineIsExtended(t *testing.T) {
 	}
 	c := b.sh("sleep 3600")
 	for end := time.Now().Add(longLease + time.Second); time.Now().Before(end); <-time.After(50 * time.Millisecond) {
-		g.Page().SetDeadline(3, supervisor.Boottime()+longLease)
+		g.Page().SetDeadline(3, proc.Boottime()+longLease)
 	}
 	if got := b.find(c.ID); !got.Running {
 		t.Fatalf("got %+v, want running", got)
 	}
-	if armed := g.Page().Armed(3); armed < supervisor.Boottime() || armed > g.Page().Deadline(3, b.ref.Epoch) {
+	if armed := g.Page().Armed(3); armed < proc.Boottime() || armed > g.Page().Deadline(3, b.ref.Epoch) {
 		t.Errorf("the timer is armed %v before the deadline, want a time between now and the deadline", g.Page().Deadline(3, b.ref.Epoch)-armed)
 	}
 }
@@ -268,19 +268,19 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 		t.Errorf("with less than a second left: %v, want ErrFenced", err)
 	}
 	g.Page().Assign(3, b.ref.Epoch+1)
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour)
+	g.Page().SetDeadline(3, proc.Boottime()+time.Hour)
 	if _, err := b.ensure(); !errors.Is(err, container.ErrFenced) {
 		t.Errorf("slot of another epoch: %v, want ErrFenced", err)
 	}
 	g.Page().Assign(3, b.ref.Epoch)
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour)
+	g.Page().SetDeadline(3, proc.Boottime()+time.Hour)
 	if _, err := b.ensure(); err != nil {
 		t.Fatal(err)
 	}
 	b.sh("exec sleep 3600")
 	// Shorten the lease. The supervisor's next periodic check of the deadline is half an hour away. The test passes only if the
 	// supervisor also checks the deadline when it starts a container.
-	g.Page().SetDeadline(3, supervisor.Boottime()+900*time.Millisecond)
+	g.Page().SetDeadline(3, proc.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {
 		t.Errorf("container with less than a second left: %v, want ErrFenced", err)

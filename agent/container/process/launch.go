@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/supervisor/embedded"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // launch starts the pod's supervisor as a detached process (setsid). It waits until the supervisor is ready. For a fenced pod,
@@ -200,9 +201,8 @@ func removeUnusedBinaries(bin, current string) error {
 // executables returns the executable paths of all processes that this user can inspect.
 func executables() map[string]bool {
 	used := map[string]bool{}
-	procs, _ := filepath.Glob("/proc/[0-9]*/exe")
-	for _, link := range procs {
-		if target, err := os.Readlink(link); err == nil {
+	for _, pid := range proc.PIDs() {
+		if target, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid)); err == nil {
 			used[target] = true
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // fixture is a runtime with one pod.
@@ -785,11 +786,11 @@ func TestOrphansOfExecsAreReaped(t *testing.T) {
 			files, _ := filepath.Glob("/proc/[0-9]*/stat")
 			for _, f := range files {
 				pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(f)))
-				st, err := supervisor.ReadStat(pid)
+				st, err := proc.ReadStat(pid)
 				if err != nil || !st.Dead() {
 					continue
 				}
-				if parent, err := supervisor.ReadStat(st.PPID); err == nil && (parent.PPID == sup || parent.PID == sup) {
+				if parent, err := proc.ReadStat(st.PPID); err == nil && (parent.PPID == sup || parent.PID == sup) {
 					n++
 				}
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -109,7 +110,7 @@ func TestEachPodHasItsOwnInotifyInstances(t *testing.T) {
 	}
 	// Check the owner first. If it were root, this test would use up the instances of the machine's root.
 	b.sh("exec sleep 3600")
-	for _, s := range supervisor.Stats() {
+	for _, s := range proc.Stats() {
 		if s.PPID != b.supervisor().PID {
 			continue
 		}

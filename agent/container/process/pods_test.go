@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // addPod creates another pod on the fixture's runtime.
@@ -647,7 +647,7 @@ func TestKilledHolderIsRestarted(t *testing.T) {
 	for _, f := range files {
 		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(f)))
 		line, _ := os.ReadFile(filepath.Join(filepath.Dir(f), "cmdline"))
-		if st, err := supervisor.ReadStat(pid); err == nil && st.PPID == b.supervisor().PID && strings.HasSuffix(string(line), "\x00hold\x00") {
+		if st, err := proc.ReadStat(pid); err == nil && st.PPID == b.supervisor().PID && strings.HasSuffix(string(line), "\x00hold\x00") {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Error(err)
 			}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 // procSnapshot is the result of one scan of /proc.
 type procSnapshot struct {
 	at       time.Time
-	stats    map[int]supervisor.Stat
+	stats    map[int]proc.Stat
 	children map[int][]int // by parent PID
 }
 
@@ -46,8 +47,8 @@ func (p *procCache) snapshot() *procSnapshot {
 	if p.latest != nil && time.Since(p.latest.at) < procSnapshotTTL {
 		return p.latest
 	}
-	l := &procSnapshot{at: time.Now(), stats: map[int]supervisor.Stat{}, children: map[int][]int{}}
-	for _, s := range supervisor.Stats() {
+	l := &procSnapshot{at: time.Now(), stats: map[int]proc.Stat{}, children: map[int][]int{}}
+	for _, s := range proc.Stats() {
 		l.stats[s.PID] = s
 		l.children[s.PPID] = append(l.children[s.PPID], s.PID)
 	}
@@ -56,8 +57,8 @@ func (p *procCache) snapshot() *procSnapshot {
 }
 
 // tree returns a process and all its descendants.
-func (l *procSnapshot) tree(root int) []supervisor.Stat {
-	var all []supervisor.Stat
+func (l *procSnapshot) tree(root int) []proc.Stat {
+	var all []proc.Stat
 	for todo := []int{root}; len(todo) > 0; {
 		pid := todo[len(todo)-1]
 		todo = append(todo[:len(todo)-1], l.children[pid]...)
@@ -193,7 +194,7 @@ func (r *Runtime) Overhead(context.Context) (time.Duration, error) {
 			continue
 		}
 		spent := o.spent[p]
-		if s, err := supervisor.ReadStat(p.sup.PID); p.err == nil && err == nil && s.StartTime == p.sup.StartTime {
+		if s, err := proc.ReadStat(p.sup.PID); p.err == nil && err == nil && s.StartTime == p.sup.StartTime {
 			spent = max(spent, s.CPU)
 		}
 		o.total += spent - o.spent[p]

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's mount namespace.
@@ -23,7 +24,7 @@ func (p *pod) mountsInMemory(volume string) bool {
 
 // DiskUsage implements container.Runtime.
 func (r *Runtime) DiskUsage(ctx context.Context, ref container.PodRef) (container.DiskUsage, error) {
-	dir, processes := r.retainedDir(ref), []supervisor.Stat(nil)
+	dir, processes := r.retainedDir(ref), []proc.Stat(nil)
 	if p := r.lookup(ref.UID); p != nil && p.ref == ref && p.isReady() && p.err == nil {
 		if dir = p.dir; p.sup.Alive() {
 			processes = r.procs.snapshot().tree(p.sup.PID)
@@ -52,7 +53,7 @@ func (r *Runtime) DiskUsage(ctx context.Context, ref container.PodRef) (containe
 }
 
 // deletedFiles returns paths in /proc of the deleted files that the processes have open or mapped.
-func deletedFiles(processes []supervisor.Stat) (paths []string) {
+func deletedFiles(processes []proc.Stat) (paths []string) {
 	for _, s := range processes {
 		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.PID)) // Glob fails only for a bad pattern
 		mapped, _ := filepath.Glob(fmt.Sprintf("/proc/%d/map_files/*", s.PID))

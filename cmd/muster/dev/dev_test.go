@@ -33,6 +33,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // fakeEnv is the environment variable that makes the test binary act as a fake muster binary.
@@ -399,8 +400,8 @@ func TestKillAffectsOnlyOneNode(t *testing.T) {
 		t.Errorf("%d processes are left, want the coordinator and 4 of node-2: %v", len(left), left)
 	}
 	for _, b := range bystanders {
-		if p, ok := readProcess(b.Process.Pid); !ok {
-			t.Errorf("an unrelated process was killed: %v", p)
+		if s, err := proc.ReadStat(b.Process.Pid); err != nil || s.Dead() {
+			t.Errorf("an unrelated process was killed: %+v, %v", s, err)
 		}
 		if err := b.Process.Kill(); err != nil {
 			t.Error(err)

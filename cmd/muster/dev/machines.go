@@ -181,7 +181,7 @@ func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error 
 // processID identifies a process even if its PID is reused.
 type processID struct {
 	pid   int
-	start string
+	start uint64
 }
 
 // Wake resumes the processes of a node that Hang has paused.

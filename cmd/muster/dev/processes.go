@@ -1,7 +1,6 @@
 package dev
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -22,7 +22,7 @@ import (
 type process struct {
 	pid, parent int
 	// start is the start time in clock ticks. It distinguishes processes with the same PID.
-	start string
+	start uint64
 	argv  []string
 }
 
@@ -39,44 +39,13 @@ const (
 )
 
 // listProcesses returns all processes except zombies.
-func listProcesses() ([]process, error) {
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil, err
-	}
-	var all []process
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		if p, ok := readProcess(pid); ok {
-			all = append(all, p)
+func listProcesses() (all []process) {
+	for _, s := range proc.Stats() {
+		if !s.Dead() {
+			all = append(all, process{pid: s.PID, parent: s.PPID, start: s.StartTime, argv: proc.Cmdline(s.PID)})
 		}
 	}
-	return all, nil
-}
-
-// readProcess returns the process with the given PID, or false if it does not exist or is a zombie.
-func readProcess(pid int) (process, bool) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return process{}, false
-	}
-	// The command name may contain any character, so parsing starts after the last parenthesis.
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(fields) < 20 || fields[0] == "Z" || fields[0] == "X" {
-		return process{}, false
-	}
-	parent, err := strconv.Atoi(fields[1])
-	if err != nil {
-		return process{}, false
-	}
-	p := process{pid: pid, parent: parent, start: fields[19]}
-	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); err == nil && len(b) > 0 {
-		p.argv = strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")
-	}
-	return p, true
+	return all
 }
 
 // dirSet selects servers by their data directories.
@@ -129,13 +98,10 @@ func (p process) role(c dirSet) role {
 // inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables.
 // Checking the parent is not enough: without PID namespaces, a process can detach from its supervisor.
 func (p process) inPod(c dirSet) bool {
-	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
-	if err != nil {
-		return false // the process has exited or belongs to another user
-	}
-	for v := range bytes.SplitSeq(env, []byte{0}) {
+	env, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid)) // empty if the process has exited or belongs to another user
+	for v := range strings.SplitSeq(env, "\x00") {
 		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container. MUSTER_SANDBOX then has the host path.
-		name, path, _ := strings.Cut(string(v), "=")
+		name, path, _ := strings.Cut(v, "=")
 		if (name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX") &&
 			slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
 			return true
@@ -178,9 +144,9 @@ func pathSpellings(dir string) []string {
 //
 // The optional arguments are data directories. A process that has locked one of these directories also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]process, error) {
-	all, err := listProcesses()
-	if err != nil {
-		return nil, err
+	all := listProcesses()
+	if len(all) == 0 { // this process is always there
+		return nil, errors.New("cannot list the processes in /proc")
 	}
 	holding := map[int]string{}
 	for _, dir := range holders {
@@ -224,7 +190,7 @@ func (p process) signal(s unix.Signal) error {
 		return ignore(err, unix.ESRCH)
 	}
 	defer unix.Close(fd)
-	if now, ok := readProcess(p.pid); !ok || now.start != p.start {
+	if now, err := proc.ReadStat(p.pid); err != nil || now.Dead() || now.StartTime != p.start {
 		return nil
 	}
 	return ignore(unix.PidfdSendSignal(fd, s, nil, 0), unix.ESRCH)

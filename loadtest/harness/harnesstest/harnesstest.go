@@ -4,14 +4,14 @@ package harnesstest
 import (
 	"encoding/json"
 	"flag"
-	"fmt"
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -79,7 +79,8 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 		t.Fatalf("%v: its processes are %v, want the measured process and its load", args, started)
 	}
 	end := time.Now().Add(20 * time.Second)
-	for ; slices.ContainsFunc(started, func(pid int) bool { return parentOf(pid) >= 0 }); time.Sleep(10 * time.Millisecond) {
+	alive := func(pid int) bool { s, err := proc.ReadStat(pid); return err == nil && !s.Dead() }
+	for ; slices.ContainsFunc(started, alive); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%v: of %v some live on", args, started)
 		}
@@ -92,28 +93,12 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 // Processes returns the live processes whose command line contains text. Unless parent is 0, it returns only children of parent.
 func Processes(t *testing.T, parent int, text string) (pids []int) {
 	t.Helper()
-	all, err := os.ReadDir("/proc")
-	must(t, err)
-	for _, d := range all {
-		pid, _ := strconv.Atoi(d.Name()) // 0 for other files, and no process has that PID
-		argv, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		line, of := strings.ReplaceAll(string(argv), "\x00", " "), parentOf(pid)
-		if of >= 0 && (parent == 0 || of == parent) && strings.Contains(line, text) {
-			pids = append(pids, pid)
+	for _, s := range proc.Stats() {
+		if !s.Dead() && (parent == 0 || s.PPID == parent) && strings.Contains(strings.Join(proc.Cmdline(s.PID), " ")+" ", text) {
+			pids = append(pids, s.PID)
 		}
 	}
 	return pids
-}
-
-// parentOf returns the PID of a process's parent, or -1 if the process does not exist or is a zombie.
-func parentOf(pid int) (parent int) {
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	_, rest, _ := strings.Cut(string(stat), ") ")
-	var state string
-	if _, err := fmt.Sscan(rest, &state, &parent); err != nil || state == "Z" {
-		return -1
-	}
-	return parent
 }
 
 func must(t *testing.T, err error) {

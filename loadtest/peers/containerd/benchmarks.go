@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/musterhq/muster/agent/container/cgroup"
+	"github.com/musterhq/muster/internal/proc"
 )
 
 const (
@@ -267,23 +267,12 @@ func (b *bench) helperMemory() (sum float64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
-	if err != nil {
-		return 0, err
-	}
-	for _, file := range files {
-		var pid int
-		if _, err := fmt.Sscanf(file, "/proc/%d/", &pid); err != nil {
-			return 0, err
-		}
-		argv, err := os.ReadFile(file)
-		switch {
-		case err != nil:
-			return 0, err
+	for _, pid := range proc.PIDs() {
+		switch argv := proc.Cmdline(pid); {
 		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // skip the parent shell, this process and zombies
 		case !slices.Contains(members, pid):
 			return 0, fmt.Errorf("process %q is outside the cgroup", argv)
-		case pid != b.daemonPID() && !strings.HasPrefix(string(argv), "sleep\x00"):
+		case pid != b.daemonPID() && argv[0] != "sleep":
 			private, err := memory(pid, "Private_")
 			if err != nil {
 				return 0, err

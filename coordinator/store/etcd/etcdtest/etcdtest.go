@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +25,8 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // serverEnv is the environment variable that makes the test binary run as a server. Its value has the form "DIR LISTEN QUOTA CERT
@@ -163,17 +166,11 @@ func (s *Server) Stop() {
 	s.t.Helper()
 	_ = s.cmd.Process.Signal(syscall.SIGSTOP)
 	Until(s.t.Context(), s.t, "all threads have stopped", func() bool {
-		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
-		if err != nil || len(threads) == 0 {
-			return false
-		}
-		for _, thread := range threads {
-			stat, err := os.ReadFile(thread)
-			if err != nil || !strings.Contains(string(stat), ") T ") {
-				return false
-			}
-		}
-		return true
+		threads := proc.Numbered(fmt.Sprintf("/proc/%d/task", s.cmd.Process.Pid))
+		return len(threads) > 0 && !slices.ContainsFunc(threads, func(id int) bool {
+			stat, err := proc.ReadStat(id)
+			return err != nil || !stat.Stopped()
+		})
 	})
 }
 
