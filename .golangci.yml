@@ -129,6 +129,16 @@ linters:
               desc: the agent uses container.Runtime; only agent/runtime.go builds one
             - pkg: github.com/musterhq/muster/agent/image$
               desc: the agent uses container.Images; only agent/runtime.go builds the store
+        container:
+          files: ["${base-path}/agent/container/**", "!$test"]
+          deny:
+            - pkg: github.com/musterhq/muster/agent/dns
+              desc: the runtime gets the node's resolv.conf through its Config
+        runner:
+          files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/client/**"]
+          deny:
+            - pkg: github.com/musterhq/muster/agent/runner
+              desc: the runner is above podconfig and the runtime, and the client needs only agent/podconfig
         coordinator:
           files: ["${base-path}/coordinator/**"]
           deny:

@@ -8,6 +8,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
+	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -56,7 +57,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		a.log.Warn("no cgroups are available: pods run without CPU, memory and process limits")
 	}
 	cfg := process.Config{
-		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, Version: version.Version,
+		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, Version: version.Version, NodeResolv: dns.NodeResolv,
 		Fence: a.guard, Cgroups: groups, TimerSlack: a.cfg.TimerSlack, UserNamespaces: !a.cfg.AllowPrivilegedPods, Log: a.log,
 	}
 	if a.podNet != nil {

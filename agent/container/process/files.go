@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/dirtree"
 )
@@ -82,9 +81,6 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 	dir := filepath.Join(p.dir, etcDir)
 	if err := os.Mkdir(dir, 0o711); err != nil {
 		return err
-	}
-	if resolv == "" {
-		resolv = dns.NodeResolv(p.rec.OwnNetwork)
 	}
 	files := map[string]string{"resolv.conf": resolv}
 	if name := p.rec.Hostname; name != "" {
@@ -164,7 +160,11 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 			return err
 		}
 	}
-	if err := r.writeEtc(p, cfg.Resolv); err != nil {
+	resolv := cfg.Resolv
+	if resolv == "" && r.cfg.NodeResolv != nil {
+		resolv = r.cfg.NodeResolv(cfg.OwnNetwork)
+	}
+	if err := r.writeEtc(p, resolv); err != nil {
 		return err
 	}
 	epoch := []byte(strconv.FormatInt(p.ref.Epoch, 10) + "\n")

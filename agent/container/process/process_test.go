@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
+	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
@@ -26,7 +27,8 @@ func TestMain(m *testing.M) {
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	cfg := process.Config{
-		DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test",
+		NodeResolv: dns.NodeResolv,
+		DataDir:    dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test",
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 	for _, c := range change {
