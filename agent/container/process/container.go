@@ -84,13 +84,13 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 		return cfg, err
 	}
 	if r.isolation != supervisor.IsolationNone {
-		cfg.Mounts = append(r.etcMounts(p, c.Image != ""), r.shmMount(p, c.Image != "")...)
+		cfg.Mounts = append(p.etcMounts(c.Image != ""), p.shmMount(c.Image != "")...)
 		cfg.TerminationLog = c.TerminationMessagePath
 	}
 	for _, m := range c.Mounts {
 		source := m.Source
 		if m.Volume != "" {
-			if source = r.volumeDir(p, m.Volume); !exists(source) {
+			if source = p.volumeDir(m.Volume); !exists(source) {
 				return cfg, fmt.Errorf("mount %s: the pod has no volume %q", m.Target, m.Volume)
 			}
 		}

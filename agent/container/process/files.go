@@ -24,7 +24,7 @@ func validVolume(name string) bool {
 	return name != "" && len(name) <= 63
 }
 
-func (r *Runtime) volumeDir(p *pod, name string) string {
+func (p *pod) volumeDir(name string) string {
 	return filepath.Join(p.dir, supervisor.VolumesDir, name)
 }
 
@@ -33,7 +33,7 @@ var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
 // etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also
 // exists in the host's /etc.
-func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
+func (p *pod) etcMounts(inImage bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
 			all = append(all, supervisor.Mount{Source: own, Target: "/etc/" + name})
@@ -54,7 +54,7 @@ const (
 // exists, and otherwise the host's /dev/shm. There are two exceptions:
 //   - A container that runs from an image gets the host's /dev/shm only with hostIPC.
 //   - A container that runs a host program gets no mount if the mount would hide the agent's data directory.
-func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
+func (p *pod) shmMount(inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
 	case exists(own):
@@ -77,7 +77,7 @@ func (p *pod) chown(path string, gid int) error {
 const etcDir = "etc"
 
 // writeEtc generates the pod's etcFiles.
-func (r *Runtime) writeEtc(p *pod, resolv string) error {
+func (p *pod) writeEtc(resolv string) error {
 	dir := filepath.Join(p.dir, etcDir)
 	if err := os.Mkdir(dir, 0o711); err != nil {
 		return err
@@ -98,8 +98,8 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 
 // makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it is. Its owner and mode must not be
 // reset, because programs such as PostgreSQL change them and check them at each start.
-func (r *Runtime) makeVolume(p *pod, v container.PodVolume) error {
-	dir := r.volumeDir(p, v.Name)
+func (p *pod) makeVolume(v container.PodVolume) error {
+	dir := p.volumeDir(v.Name)
 	if v.Files || !exists(dir) {
 		mode := fs.FileMode(0o777) // the mode of an emptyDir in Kubernetes
 		switch {
@@ -134,7 +134,7 @@ func isMountPoint(dir string) bool {
 // createPodDir creates the pod's directory and its contents. It writes the file supervisor.PodFile last. The earlier writes need
 // not be atomic, because after a crash the agent clears every pod directory without that file.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
-	if err := r.takeRetained(p, cfg.Inherit); err != nil {
+	if err := r.dirs.takeRetained(p, cfg.Inherit); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
@@ -156,7 +156,7 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 		}
 	}
 	for _, v := range cfg.Volumes {
-		if err := r.makeVolume(p, v); err != nil {
+		if err := p.makeVolume(v); err != nil {
 			return err
 		}
 	}
@@ -164,7 +164,7 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if resolv == "" && r.cfg.NodeResolv != nil {
 		resolv = r.cfg.NodeResolv(cfg.OwnNetwork)
 	}
-	if err := r.writeEtc(p, resolv); err != nil {
+	if err := p.writeEtc(resolv); err != nil {
 		return err
 	}
 	epoch := []byte(strconv.FormatInt(p.ref.Epoch, 10) + "\n")

@@ -29,9 +29,9 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	if err == nil {
 		dirs = []string{filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), lastLogDir(p.dir, name, instance)}
 	}
-	for _, ref := range r.retainedPods() {
+	for _, ref := range r.dirs.retainedPods() {
 		if ref.UID == uid {
-			dirs = append(dirs, lastLogDir(r.retainedDir(ref), name, instance))
+			dirs = append(dirs, lastLogDir(r.dirs.retainedDir(ref), name, instance))
 		}
 	}
 	found := slices.IndexFunc(dirs, func(dir string) bool { return exists(filepath.Join(dir, supervisor.StateFile)) })
@@ -46,7 +46,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	}
 	for {
 		// Check whether the container is running before reading the log. In the opposite order, its last output could be missed.
-		running := opts.Follow && p != nil && r.running(p, name, instance)
+		running := opts.Follow && p != nil && p.running(name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
 		}
@@ -57,7 +57,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 }
 
 // running reports whether a container instance is running. It reads the state from disk, so it works without a supervisor.
-func (r *Runtime) running(p *pod, name, instance string) bool {
+func (p *pod) running(name, instance string) bool {
 	recs, err := supervisor.ReadContainerRecords(p.dir)
 	if err != nil {
 		return false

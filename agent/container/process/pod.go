@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -118,7 +116,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		r.mu.Unlock()
 		return nil, fmt.Errorf("node has %d pods already", container.MaxPods)
 	}
-	p = newPod(cfg.PodRef, r.podDir(cfg.PodRef))
+	p = newPod(cfg.PodRef, r.dirs.podDir(cfg.PodRef))
 	r.pods[cfg.UID] = p
 	r.mu.Unlock()
 
@@ -146,7 +144,7 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 	if err := r.checkSupported(&cfg); err != nil {
 		return err
 	}
-	if err := r.removePodDir(p.dir); err != nil {
+	if err := r.dirs.removePodDir(p.dir); err != nil {
 		return err
 	}
 	err := r.createPodDir(p, &cfg)
@@ -171,7 +169,7 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 		if gerr := r.removeCgroup(p); gerr != nil {
 			r.cfg.Log.Warn("cannot remove cgroup", "pod", cfg.Name, "err", gerr)
 		}
-		if derr := r.removePodDir(p.dir); derr != nil {
+		if derr := r.dirs.removePodDir(p.dir); derr != nil {
 			r.cfg.Log.Warn("cannot remove pod directory", "pod", cfg.Name, "path", p.dir, "err", derr)
 		}
 	}
@@ -207,47 +205,22 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	return nil
 }
 
-var errLocked = errors.New("a supervisor has locked")
-
-// removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with errLocked if the pod's supervisor is
-// running.
-//
-// A supervisor may be starting at the same time. To make it exit, removePodDir first locks the directory and deletes
-// supervisor.PodFile, which the supervisor needs.
-func (r *Runtime) removePodDir(dir string) error {
-	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return &os.PathError{Op: "open", Path: filepath.Join(dir, supervisor.LockFile), Err: err}
-	}
-	defer unix.Close(lock)
-	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("%w %s", errLocked, dir)
-	}
-	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return r.retain(dir)
-}
-
 // adopt loads a pod that an earlier agent created. If that agent did not finish creating the pod, adopt removes the pod's
 // sandbox instead.
 func (r *Runtime) adopt(dir string) error {
 	if name, ok := strings.CutSuffix(dir, retainedSuffix); ok {
 		if ref, ok := parsePodDir(name); ok {
-			r.setRetained(ref, true)
+			r.dirs.setRetained(ref, true)
 			return nil
 		}
 	}
 	rec, err := supervisor.ReadPodRecord(dir)
 	if err != nil {
 		r.cfg.Log.Warn("pod directory has no valid record: keeping only its volumes and logs", "path", dir, "err", err)
-		return r.removePodDir(dir)
+		return r.dirs.removePodDir(dir)
 	}
 	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
-	if r.podDir(p.ref) != dir || r.pods[rec.UID] != nil {
+	if r.dirs.podDir(p.ref) != dir || r.pods[rec.UID] != nil {
 		return fmt.Errorf("record of pod %s epoch %d is a duplicate or in the wrong directory", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
@@ -260,7 +233,7 @@ func (r *Runtime) adopt(dir string) error {
 		time.Sleep(5 * time.Millisecond)
 	}
 	if err != nil {
-		return r.removePodDir(dir) // no container was ever started
+		return r.dirs.removePodDir(dir) // no container was ever started
 	}
 	close(p.ready)
 	r.pods[rec.UID] = p
@@ -369,14 +342,14 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 
 // RemovePod implements container.Runtime.
 func (r *Runtime) RemovePod(ctx context.Context, ref container.PodRef) error {
-	if err := r.StopPod(ctx, ref); err != nil || !slices.Contains(r.retainedPods(), ref) {
+	if err := r.StopPod(ctx, ref); err != nil || !slices.Contains(r.dirs.retainedPods(), ref) {
 		return err
 	}
-	supervisor.UnmountVolumes(r.retainedDir(ref))
-	if err := dirtree.RemoveAll(r.retainedDir(ref)); err != nil {
+	supervisor.UnmountVolumes(r.dirs.retainedDir(ref))
+	if err := dirtree.RemoveAll(r.dirs.retainedDir(ref)); err != nil {
 		return fmt.Errorf("remove the volumes of pod %s: %w", ref.UID, err)
 	}
-	r.setRetained(ref, false)
+	r.dirs.setRetained(ref, false)
 	return nil
 }
 
@@ -442,7 +415,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		}
 	}
 	for { // retry, because the directory may stay locked for a moment after the supervisor has exited
-		err := r.removePodDir(p.dir)
+		err := r.dirs.removePodDir(p.dir)
 		if err == nil {
 			break
 		}

@@ -17,7 +17,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -97,13 +96,12 @@ type Runtime struct {
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
 
+	dirs        podDirs
 	procs       procCache
 	supervisors overhead
 
 	mu   sync.Mutex
 	pods map[string]*pod // by UID; a pod has at most one epoch on a node
-	// retained contains the pods that have volumes or logs, but no sandbox. See retain.go.
-	retained map[container.PodRef]bool
 }
 
 var _ container.Runtime = (*Runtime)(nil)
@@ -132,7 +130,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		}
 	}
 	r := &Runtime{cfg: cfg, isolation: iso, changes: make(chan struct{}, 1), pods: map[string]*pod{}}
-	r.retained = map[container.PodRef]bool{}
+	r.dirs = podDirs{root: root, log: cfg.Log, retained: map[container.PodRef]bool{}}
 	var err error
 	if r.noImages, err = r.tryImages(ctx); err != nil {
 		return nil, err
@@ -205,12 +203,8 @@ func (r *Runtime) Changes() <-chan struct{} { return r.changes }
 
 // Dirs implements container.Runtime.
 func (r *Runtime) Dirs(ref container.PodRef) container.Dirs {
-	work := filepath.Join(r.podDir(ref), supervisor.WorkDir)
+	work := filepath.Join(r.dirs.podDir(ref), supervisor.WorkDir)
 	return container.Dirs{Pod: work, Home: filepath.Join(work, "home"), Tmp: filepath.Join(work, "tmp")}
-}
-
-func (r *Runtime) podDir(ref container.PodRef) string {
-	return filepath.Join(r.cfg.DataDir, "pods", ref.UID+"-"+strconv.FormatInt(ref.Epoch, 10))
 }
 
 // lookup returns the pod with the given UID, or nil. The creation of the returned pod may not have finished yet.

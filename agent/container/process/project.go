@@ -39,7 +39,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	}
 	p.writing.Lock()
 	defer p.writing.Unlock()
-	dir := r.volumeDir(p, volume)
+	dir := p.volumeDir(volume)
 	if p.mountsInMemory(volume) {
 		// A memory volume is mounted only in the pod's mount namespace, so access it through the supervisor's /proc/PID/root.
 		if !p.sup.Alive() {

@@ -2,12 +2,18 @@ package process
 
 import (
 	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -22,13 +28,27 @@ const (
 	lastLogPrefix = "last_"
 )
 
-func (r *Runtime) retainedDir(ref container.PodRef) string { return r.podDir(ref) + retainedSuffix }
+// podDirs names and removes the directories of pods, and keeps a pod's data between two sandboxes. It is safe for concurrent use.
+type podDirs struct {
+	root string
+	log  *slog.Logger
+
+	mu sync.Mutex
+	// retained contains the pods that have volumes or logs, but no sandbox.
+	retained map[container.PodRef]bool
+}
+
+func (d *podDirs) podDir(ref container.PodRef) string {
+	return filepath.Join(d.root, ref.UID+"-"+strconv.FormatInt(ref.Epoch, 10))
+}
+
+func (d *podDirs) retainedDir(ref container.PodRef) string { return d.podDir(ref) + retainedSuffix }
 
 func lastLogDir(podDir, name, instance string) string {
 	return filepath.Join(podDir, lastLogPrefix+name+"_"+instance)
 }
 
-// parsePodDir is the inverse of Runtime.podDir.
+// parsePodDir is the inverse of podDirs.podDir.
 func parsePodDir(dir string) (container.PodRef, bool) {
 	name := filepath.Base(dir)
 	dash := strings.LastIndexByte(name, '-')
@@ -37,9 +57,34 @@ func parsePodDir(dir string) (container.PodRef, bool) {
 	return ref, err == nil && checkRef(ref) == nil
 }
 
+var errLocked = errors.New("a supervisor has locked")
+
+// removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with errLocked if the pod's supervisor is
+// running.
+//
+// A supervisor may be starting at the same time. To make it exit, removePodDir first locks the directory and deletes
+// supervisor.PodFile, which the supervisor needs.
+func (d *podDirs) removePodDir(dir string) error {
+	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return &os.PathError{Op: "open", Path: filepath.Join(dir, supervisor.LockFile), Err: err}
+	}
+	defer unix.Close(lock)
+	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return fmt.Errorf("%w %s", errLocked, dir)
+	}
+	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return d.retain(dir)
+}
+
 // retain deletes everything in a pod's directory except the volumes and each container's last log. It then renames the directory. No
 // process of the pod may be left. retain creates no files, so it works on a full disk. After a crash it can run again.
-func (r *Runtime) retain(dir string) error {
+func (d *podDirs) retain(dir string) error {
 	ref, ok := parsePodDir(dir)
 	if !ok {
 		return dirtree.RemoveAll(dir)
@@ -57,17 +102,17 @@ func (r *Runtime) retain(dir string) error {
 			}),
 			os.Rename(from, lastLogDir(dir, c.Name, c.Instance)))
 		if err != nil { // a lost log must not keep the pod from stopping
-			r.cfg.Log.Warn("cannot keep the last log", "pod_uid", ref.UID, "container", c.Name, "err", err)
+			d.log.Warn("cannot keep the last log", "pod_uid", ref.UID, "container", c.Name, "err", err)
 		}
 	}
 	err = removeEntries(dir, func(name string) bool { return name == supervisor.VolumesDir || strings.HasPrefix(name, lastLogPrefix) })
 	if err != nil || os.Remove(dir) == nil { // Remove succeeds only if there is nothing to retain
 		return err
 	}
-	if err := os.Rename(dir, r.retainedDir(ref)); err != nil {
+	if err := os.Rename(dir, d.retainedDir(ref)); err != nil {
 		return err
 	}
-	r.setRetained(ref, true)
+	d.setRetained(ref, true)
 	return nil
 }
 
@@ -84,9 +129,9 @@ func removeEntries(dir string, keep func(name string) bool) error {
 
 // takeRetained turns the pod's retained directory, if there is one, into the directory of its new sandbox. If inherit is true, it
 // takes the directory of the pod's latest epoch.
-func (r *Runtime) takeRetained(p *pod, inherit bool) error {
+func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 	var from container.PodRef
-	for _, ref := range r.retainedPods() {
+	for _, ref := range d.retainedPods() {
 		if ref == p.ref || inherit && ref.UID == p.ref.UID && ref.Epoch >= from.Epoch && ref.Epoch < p.ref.Epoch {
 			from = ref
 		}
@@ -94,23 +139,23 @@ func (r *Runtime) takeRetained(p *pod, inherit bool) error {
 	if from.UID == "" {
 		return nil
 	}
-	err := os.Rename(r.retainedDir(from), p.dir)
-	if err == nil || !exists(r.retainedDir(from)) { // after a manual deletion, the next attempt starts with empty volumes
-		r.setRetained(from, false)
+	err := os.Rename(d.retainedDir(from), p.dir)
+	if err == nil || !exists(d.retainedDir(from)) { // after a manual deletion, the next attempt starts with empty volumes
+		d.setRetained(from, false)
 	}
 	return err
 }
 
-func (r *Runtime) setRetained(ref container.PodRef, retained bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.retained[ref] = retained; !retained {
-		delete(r.retained, ref)
+func (d *podDirs) setRetained(ref container.PodRef, retained bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.retained[ref] = retained; !retained {
+		delete(d.retained, ref)
 	}
 }
 
-func (r *Runtime) retainedPods() []container.PodRef {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.retained))
+func (d *podDirs) retainedPods() []container.PodRef {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Collect(maps.Keys(d.retained))
 }

@@ -51,7 +51,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	if err := ctx.Err(); err != nil {
 		return container.List{}, fmt.Errorf("list pods: %w", err)
 	}
-	l := container.List{Complete: !slices.Contains(incomplete, true), Retained: r.retainedPods()}
+	l := container.List{Complete: !slices.Contains(incomplete, true), Retained: r.dirs.retainedPods()}
 	for i := range all {
 		if exist[i] {
 			l.Pods = append(l.Pods, out[i])
