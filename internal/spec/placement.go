@@ -261,7 +261,10 @@ const (
 
 var taintEffects = []string{"NoSchedule", "PreferNoSchedule", "NoExecute"}
 
-func (c *checker) taints(at string, taints []Taint) {
+// placementChecker validates taints, tolerations, affinity and spread constraints.
+type placementChecker struct{ *checker }
+
+func (c placementChecker) taints(at string, taints []Taint) {
 	c.atMost(at, len(taints), maxTaints)
 	seen := map[Taint]bool{}
 	for i, t := range taints {
@@ -282,7 +285,7 @@ func (c *checker) taints(at string, taints []Taint) {
 }
 
 // placement validates a pod's tolerations, affinity and spread constraints.
-func (c *checker) placement(at string, s *PodSpec) {
+func (c placementChecker) placement(at string, s *PodSpec) {
 	c.atMost(at+".tolerations", len(s.Tolerations), maxTolerations)
 	for i := range s.Tolerations {
 		c.toleration(fmt.Sprintf("%s.tolerations[%d]", at, i), &s.Tolerations[i])
@@ -302,7 +305,7 @@ func (c *checker) placement(at string, s *PodSpec) {
 	}
 }
 
-func (c *checker) toleration(at string, t *Toleration) {
+func (c placementChecker) toleration(at string, t *Toleration) {
 	if t.Key != "" {
 		c.syntax(at+".key", t.Key, CheckLabelKey)
 	} else if t.Operator != TolerationExists {
@@ -332,7 +335,7 @@ const (
 	preferred = ".preferredDuringSchedulingIgnoredDuringExecution"
 )
 
-func (c *checker) nodeAffinity(at string, a *NodeAffinity) {
+func (c placementChecker) nodeAffinity(at string, a *NodeAffinity) {
 	if a.Required != nil {
 		p := at + required + ".nodeSelectorTerms"
 		if len(a.Required.Terms) == 0 {
@@ -351,13 +354,13 @@ func (c *checker) nodeAffinity(at string, a *NodeAffinity) {
 	}
 }
 
-func (c *checker) weight(at string, weight int32) {
+func (c placementChecker) weight(at string, weight int32) {
 	if weight < 1 || weight > 100 {
 		c.add(at+".weight", Invalid, weight, "must be in the range 1-100")
 	}
 }
 
-func (c *checker) nodeTerm(at string, t *NodeTerm) {
+func (c placementChecker) nodeTerm(at string, t *NodeTerm) {
 	c.atMost(at+".matchExpressions", len(t.Labels), maxRequirements)
 	for i := range t.Labels {
 		r, p := &t.Labels[i], fmt.Sprintf("%s.matchExpressions[%d]", at, i)
@@ -404,13 +407,13 @@ func (c *checker) nodeTerm(at string, t *NodeTerm) {
 	}
 }
 
-func (c *checker) values(at string, values []string, check func(string) string) {
+func (c placementChecker) values(at string, values []string, check func(string) string) {
 	for i, v := range values {
 		c.syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
 	}
 }
 
-func (c *checker) podAffinity(at string, a *PodAffinity) {
+func (c placementChecker) podAffinity(at string, a *PodAffinity) {
 	c.atMost(at+required, len(a.Required), maxTerms)
 	for i := range a.Required {
 		c.podTerm(fmt.Sprintf("%s%s[%d]", at, required, i), &a.Required[i])
@@ -423,7 +426,7 @@ func (c *checker) podAffinity(at string, a *PodAffinity) {
 	}
 }
 
-func (c *checker) podTerm(at string, t *PodTerm) {
+func (c placementChecker) podTerm(at string, t *PodTerm) {
 	c.optionalSelector(at+".labelSelector", t.Selector)
 	c.atMost(at+".namespaces", len(t.Namespaces), maxValues)
 	c.values(at+".namespaces", t.Namespaces, checkDNSLabel)
@@ -433,7 +436,7 @@ func (c *checker) podTerm(at string, t *PodTerm) {
 	c.syntax(at+".topologyKey", t.TopologyKey, CheckLabelKey)
 }
 
-func (c *checker) optionalSelector(at string, s *Selector) {
+func (c placementChecker) optionalSelector(at string, s *Selector) {
 	if s == nil {
 		return
 	}
@@ -447,7 +450,7 @@ func (c *checker) optionalSelector(at string, s *Selector) {
 	c.selector(at, s)
 }
 
-func (c *checker) spread(at string, k *SpreadConstraint) {
+func (c placementChecker) spread(at string, k *SpreadConstraint) {
 	if k.MaxSkew <= 0 {
 		c.add(at+".maxSkew", Invalid, k.MaxSkew, "must be greater than zero")
 	}
@@ -470,7 +473,7 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 	c.matchLabelKeys(at, k)
 }
 
-func (c *checker) matchLabelKeys(at string, k *SpreadConstraint) {
+func (c placementChecker) matchLabelKeys(at string, k *SpreadConstraint) {
 	p := at + ".matchLabelKeys"
 	if len(k.MatchLabelKeys) > 0 && k.Selector == nil {
 		c.add(p, Forbidden, nil, "must not be specified when labelSelector is not set")

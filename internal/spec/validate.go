@@ -230,7 +230,7 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 func ValidateNode(n *Node) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &n.Meta, false)
-	c.taints("spec.taints", n.Taints)
+	placementChecker{c}.taints("spec.taints", n.Taints)
 	return c.errs
 }
 
@@ -313,7 +313,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		c.add(at+".shareProcessNamespace", Invalid, true, "must not be set together with hostPID")
 	}
 	c.labels(at+".nodeSelector", s.NodeSelector)
-	c.placement(at, s)
+	placementChecker{c}.placement(at, s)
 	if s.Hostname != "" {
 		c.syntax(at+".hostname", s.Hostname, checkDNSLabel)
 	}
@@ -353,7 +353,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		c.name(p+".name", s.Containers[i].Name, names)
 		c.container(p, &s.Containers[i], volumes)
 		c.restart(p, &s.Containers[i])
-		c.probesAndHooks(p, &s.Containers[i], s.TerminationGrace)
+		probeChecker{c}.probesAndHooks(p, &s.Containers[i], s.TerminationGrace)
 	}
 	for i := range s.InitContainers {
 		k, p := &s.InitContainers[i], fmt.Sprintf("%s.initContainers[%d]", at, i)
@@ -365,7 +365,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 			c.restart(p, k)
 		}
 		if k.Sidecar() {
-			c.probesAndHooks(p, k, s.TerminationGrace)
+			probeChecker{c}.probesAndHooks(p, k, s.TerminationGrace)
 			continue
 		}
 		// Of the init containers, only sidecars may have probes and hooks. Reject them here without checking their content.
@@ -421,15 +421,6 @@ func (c *checker) volume(at string, v *Volume, seen map[string]bool) {
 	}
 	c.oneOf(at+".hostPath.type", v.HostPathType,
 		"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice")
-}
-
-func (c *checker) probesAndHooks(at string, k *Container, grace time.Duration) {
-	for _, kind := range ProbeKinds {
-		if p := k.Probe(kind); p != nil {
-			c.probe(at+"."+kind.String()+"Probe", kind, p)
-		}
-	}
-	c.hooks(at+".lifecycle", k, grace)
 }
 
 func (c *checker) container(at string, k *Container, volumes map[string]bool) {
@@ -618,8 +609,20 @@ func (c *checker) restart(at string, k *Container) {
 	}
 }
 
+// probeChecker validates probes and lifecycle hooks, which share their handlers.
+type probeChecker struct{ *checker }
+
+func (c probeChecker) probesAndHooks(at string, k *Container, grace time.Duration) {
+	for _, kind := range ProbeKinds {
+		if p := k.Probe(kind); p != nil {
+			c.probe(at+"."+kind.String()+"Probe", kind, p)
+		}
+	}
+	c.hooks(at+".lifecycle", k, grace)
+}
+
 // probe enforces rules 2.1 to 2.4 of docs/probes.md.
-func (c *checker) probe(at string, kind ProbeKind, p *Probe) {
+func (c probeChecker) probe(at string, kind ProbeKind, p *Probe) {
 	c.handler(at, &p.Handler)
 	for _, x := range []struct {
 		name  string
@@ -659,7 +662,7 @@ func seconds(d time.Duration) any {
 }
 
 // hooks validates a container's lifecycle hooks. grace is the pod's termination grace period.
-func (c *checker) hooks(at string, k *Container, grace time.Duration) {
+func (c probeChecker) hooks(at string, k *Container, grace time.Duration) {
 	for _, x := range []struct {
 		name string
 		hook *Hook
@@ -688,7 +691,7 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 
 // handlerCounter returns a function that counts the handlers of a probe or hook in *n. Call that function for each handler that
 // is set. The first call returns true. Later calls record an error and return false, because only one handler is allowed.
-func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
+func (c probeChecker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++
 		if *n > 1 {
@@ -698,7 +701,7 @@ func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
 	}
 }
 
-func (c *checker) httpAction(at string, a *HTTPAction) {
+func (c probeChecker) httpAction(at string, a *HTTPAction) {
 	c.portRef(at+".port", a.Port)
 	c.host(at+".host", a.Host)
 	if a.Path == "" {
@@ -722,7 +725,7 @@ func (c *checker) httpAction(at string, a *HTTPAction) {
 	}
 }
 
-func (c *checker) handler(at string, h *Handler) {
+func (c probeChecker) handler(at string, h *Handler) {
 	n := 0
 	next := c.handlerCounter(at, &n)
 	if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
@@ -759,7 +762,7 @@ func (c *checker) portRef(at string, p PortRef) {
 }
 
 // host restricts the targets of probes and hooks, so that a pod cannot use the agent to send requests to arbitrary hosts.
-func (c *checker) host(at, host string) {
+func (c probeChecker) host(at, host string) {
 	if host == "" || host == "localhost" {
 		return
 	}
