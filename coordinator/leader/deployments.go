@@ -133,7 +133,7 @@ func (t *termState) reconcileDeployment(
 	for i, w := range t.commitAll(txns) {
 		t.writeFailed(w.err, "create or delete pod "+txns[i].Then[0].Key.String())
 	}
-	if st == nil || !sameStatus(st, &out.Status) {
+	if st == nil || !workload.SameStatus(st, &out.Status) {
 		_, err := t.commit(t.ctx, store.Swap(stateKey, stRevision, &out.Status, unchanged...))
 		t.writeFailed(err, "status of "+what)
 	}
@@ -164,15 +164,4 @@ func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []
 		t.writeFailed(err, "forget revision "+key.String())
 	}
 	return true
-}
-
-// sameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
-func sameStatus(a, b *spec.DeploymentStatus) bool {
-	if a.ObservedGeneration != b.ObservedGeneration || a.Replicas != b.Replicas || a.UpdatedReplicas != b.UpdatedReplicas ||
-		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) {
-		return false
-	}
-	return slices.EqualFunc(a.Conditions, b.Conditions, func(x, y spec.Condition) bool {
-		return x.Type == y.Type && x.Status == y.Status && x.Reason == y.Reason && x.Message == y.Message
-	})
 }

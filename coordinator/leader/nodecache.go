@@ -60,7 +60,7 @@ func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placemen
 func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
 		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Info.CannotStart,
-		Lacks: missingFeatures(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
+		Lacks: placement.MissingFeatures(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
 		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, NoSpaceFor: n.Info.NoSpaceFor,
 		HostPolicy: n.Info.HostPolicy, ReservedPorts: n.Info.ReservedPorts,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
@@ -81,18 +81,4 @@ func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []pla
 		}
 	}
 	return bound
-}
-
-// missingFeatures returns the features that pods may need but the node does not provide.
-func missingFeatures(f *spec.NodeInfo) (lacks placement.Need) {
-	for need, has := range map[placement.Need]bool{
-		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, placement.RunImages: f.Images == spec.ImagesRun,
-		placement.Mounts: f.Isolation != "none", placement.Root: f.Isolation == "full",
-		placement.Privilege: f.PrivilegedPods, placement.ImageRoot: f.PrivilegedPods || f.Images == spec.ImagesRun,
-	} {
-		if !has {
-			lacks |= need
-		}
-	}
-	return lacks
 }

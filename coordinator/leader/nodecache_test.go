@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"
@@ -83,16 +82,4 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
-	root := spec.ContainerSecurity{RunAsUser: new(int64)}
-	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
-	for info, want := range map[*spec.NodeInfo]bool{
-		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
-	} {
-		if got := placement.PodOf(p).Needs&missingFeatures(info) == 0; got != want {
-			t.Errorf("images %s, privileged %v: fits is %v", info.Images, info.PrivilegedPods, got)
-		}
-	}
 }

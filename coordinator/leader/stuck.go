@@ -1,9 +1,8 @@
 package leader
 
 import (
-	"slices"
-
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -19,7 +18,7 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 			continue
 		}
 		for _, p := range perNode[n.Name] {
-			if why := stuckReason(n.Info, p); why != "" {
+			if why := failover.StuckReason(n.Info, p.Pod, p.Current()); why != "" && p.Stop == nil {
 				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stopTxn(p, stopStuck))
 			}
 		}
@@ -33,29 +32,3 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "CannotStart", "Evicted from "+p.Node()+", which "+reasons[i])
 	}
 }
-
-// stuckReason explains why a pod cannot start on its node and must leave it. The result describes the node, for example "can't
-// start pods". It is "" if the pod does not need to leave.
-func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
-	h := p.Current()
-	switch {
-	case p.Stop != nil || p.Deleting() || h == nil || h.Status.Phase.Final():
-		return ""
-	case len(p.LocalData()) > 0: // even a pod that has not started may find the data of an earlier pod on this node
-		return ""
-	case node.CannotStart != "" && neverStarted(p):
-		return "can't start pods"
-	case p.Spec.RestartPolicy != spec.RestartAlways && !neverStarted(p): // a move would rerun the containers that have started
-		return ""
-	}
-	for _, c := range slices.Concat(h.Status.InitContainers, h.Status.Containers) {
-		if sc := p.Spec.Container(c.Name); c.ID == "" && sc != nil && slices.Contains(node.NoSpaceFor, spec.NormalizeImage(sc.Image)) {
-			return "has no space left for image " + sc.Image
-		}
-	}
-	return ""
-}
-
-// neverStarted reports whether none of the pod's containers has started under the current binding. It returns false if the agent
-// has not sent a status yet.
-func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !finished(p) && !p.Started() }

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -41,6 +42,27 @@ func (p Stranded) Departure() Departure {
 		return Overlapping
 	}
 	return Stays
+}
+
+// StuckReason explains why a pod cannot start on its node and must leave it. The result describes the node, for example "can't
+// start pods". It is "" if the pod does not need to leave. current is the status under the pod's binding, or nil if there is none yet.
+func StuckReason(node *spec.NodeInfo, p *spec.Pod, current *spec.ReportedStatus) string {
+	switch {
+	case p.Deleting() || current == nil || current.Status.Phase.Final():
+		return ""
+	case len(p.LocalData()) > 0: // even a pod that has not started may find the data of an earlier pod on this node
+		return ""
+	case node.CannotStart != "" && !current.Status.Started():
+		return "can't start pods"
+	case p.Spec.RestartPolicy != spec.RestartAlways && current.Status.Started(): // a move would rerun the containers that have started
+		return ""
+	}
+	for _, c := range slices.Concat(current.Status.InitContainers, current.Status.Containers) {
+		if sc := p.Spec.Container(c.Name); c.ID == "" && sc != nil && slices.Contains(node.NoSpaceFor, spec.NormalizeImage(sc.Image)) {
+			return "has no space left for image " + sc.Image
+		}
+	}
+	return ""
 }
 
 // Pacer keeps the rate of moves at or below Plan.MovesPerSecond. The zero value is ready to use.

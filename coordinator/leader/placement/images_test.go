@@ -160,3 +160,15 @@ func BenchmarkImages(b *testing.B) {
 		}
 	})
 }
+
+func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
+	root := spec.ContainerSecurity{RunAsUser: new(int64)}
+	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
+	for info, want := range map[*spec.NodeInfo]bool{
+		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
+	} {
+		if got := PodOf(p).Needs&MissingFeatures(info) == 0; got != want {
+			t.Errorf("images %s, privileged %v: fits is %v", info.Images, info.PrivilegedPods, got)
+		}
+	}
+}

@@ -35,6 +35,20 @@ const (
 	RunImages
 )
 
+// MissingFeatures returns the features that pods may need but the node does not provide.
+func MissingFeatures(f *spec.NodeInfo) (lacks Need) {
+	for need, has := range map[Need]bool{
+		Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, RunImages: f.Images == spec.ImagesRun,
+		Mounts: f.Isolation != "none", Root: f.Isolation == "full",
+		Privilege: f.PrivilegedPods, ImageRoot: f.PrivilegedPods || f.Images == spec.ImagesRun,
+	} {
+		if !has {
+			lacks |= need
+		}
+	}
+	return lacks
+}
+
 // Node describes a node to the scheduler.
 type Node struct {
 	Name   string

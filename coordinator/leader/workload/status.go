@@ -2,6 +2,7 @@ package workload
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -112,4 +113,15 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 		Type: progressing, Status: spec.ConditionFalse, Reason: reasonDeadline,
 		Message: fmt.Sprintf("Deployment %q has timed out progressing.", r.Name),
 	}
+}
+
+// SameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
+func SameStatus(a, b *spec.DeploymentStatus) bool {
+	if a.ObservedGeneration != b.ObservedGeneration || a.Replicas != b.Replicas || a.UpdatedReplicas != b.UpdatedReplicas ||
+		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) {
+		return false
+	}
+	return slices.EqualFunc(a.Conditions, b.Conditions, func(x, y spec.Condition) bool {
+		return x.Type == y.Type && x.Status == y.Status && x.Reason == y.Reason && x.Message == y.Message
+	})
 }
