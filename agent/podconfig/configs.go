@@ -29,55 +29,43 @@ type ConfigUpdate struct {
 type configs struct {
 	mu sync.Mutex
 	// known is true once the coordinator has sent the complete set of objects. Before that, an object that is not cached may still exist.
-	known  bool
-	values map[spec.ConfigKey]map[string][]byte
+	known   bool
+	objects map[spec.ConfigKey]map[string][]byte
 }
 
 // ErrConfigsUnknown means that a ConfigMap or Secret is needed before the first full ConfigUpdate.
 var ErrConfigsUnknown = errors.New("not yet received from the coordinator")
 
-// get returns the data of a ConfigMap or Secret, or nil if it does not exist.
-func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if values, ok := c.values[k]; ok {
-		return values, nil
-	}
-	if !c.known {
-		return nil, ErrConfigsUnknown
-	}
-	return nil, nil
-}
-
 // Configure updates ConfigMaps and Secrets for all later calls. It does not block.
 func (b *Builder) Configure(c ConfigUpdate) {
 	b.configs.mu.Lock()
 	defer b.configs.mu.Unlock()
-	if c.Full || b.configs.values == nil {
-		b.configs.values, b.configs.known = map[spec.ConfigKey]map[string][]byte{}, c.Full
+	if c.Full || b.configs.objects == nil {
+		b.configs.objects, b.configs.known = map[spec.ConfigKey]map[string][]byte{}, c.Full
 	}
 	for _, k := range c.Removed {
-		delete(b.configs.values, k)
+		delete(b.configs.objects, k)
 	}
-	maps.Copy(b.configs.values, c.Values)
+	maps.Copy(b.configs.objects, c.Values)
 }
 
 // values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and missing.
-func (b *Builder) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
-	values, err := b.configs.get(k)
-	what := strings.ToLower(k.Kind)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("%s %q: %w", what, k.Name, err)
+func (c *configs) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch values, ok := c.objects[k]; {
+	case !ok && !c.known:
+		return nil, fmt.Errorf("%s %q: %w", strings.ToLower(k.Kind), k.Name, ErrConfigsUnknown)
 	case values == nil && !optional:
-		return nil, fmt.Errorf("%s %q not found", what, k.Name)
+		return nil, fmt.Errorf("%s %q not found", strings.ToLower(k.Kind), k.Name)
+	default:
+		return values, nil
 	}
-	return values, nil
 }
 
 // key returns the value of a configMapKeyRef or secretKeyRef, or false if it is optional and missing.
 func (b *Builder) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
-	values, err := b.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
+	values, err := b.configs.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
 	if err != nil {
 		return "", false, err
 	}
@@ -92,7 +80,7 @@ func (b *Builder) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 // variables, and returns the skipped keys.
 func (b *Builder) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
 	for _, from := range sc.EnvFrom {
-		values, err := b.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
+		values, err := b.configs.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
 		if err != nil {
 			return nil, err
 		}
@@ -174,7 +162,7 @@ func (b *Builder) Files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 			}
 			continue
 		}
-		values, err := b.values(object, s.Optional)
+		values, err := b.configs.values(object, s.Optional)
 		if err != nil {
 			return nil, err
 		}
@@ -222,7 +210,7 @@ func (b *Builder) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 func (b *Builder) PullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
 	for _, name := range p.Spec.ImagePullSecrets {
 		// A Secret that has not arrived yet counts as missing.
-		values, _ := b.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
+		values, _ := b.configs.values(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name}, true)
 		if config := spec.DockerConfig(values); config != nil {
 			auth = append(auth, config)
 		} else if name != "" {
