@@ -5,6 +5,8 @@ package proc
 
 import (
 	"cmp"
+	"errors"
+	"io/fs"
 	"os"
 	"slices"
 	"strconv"
@@ -15,19 +17,51 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadFile reads a whole file. Unlike os.ReadFile it does not initialize Go's network poller, which saves time in a short-lived process.
+// maxText limits ReadFile, in bytes. The largest file is the mount table, and the kernel allows 100,000 mounts by default.
+const maxText = 64 << 20
+
+// ReadFile returns the text of a file in /proc or a similar file system. It fails as Read does, with a limit of 64 MiB.
 func ReadFile(path string) (string, error) {
-	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	var room [4096]byte
+	text, err := Read(path, room[:], maxText)
+	return string(text), err
+}
+
+// Read reads a whole file into buf, and allocates only if buf is too small. It fails with EFBIG if the file has limit bytes or more.
+// Errors are of the type *fs.PathError.
+func Read(path string, buf []byte, limit int) ([]byte, error) {
+	fd, err := Open(path, unix.O_RDONLY)
 	if err != nil {
-		return "", &os.PathError{Op: "open", Path: path, Err: err}
+		return nil, err
 	}
 	defer unix.Close(fd)
-	for b := make([]byte, 0, 4096); ; b = slices.Grow(b, 1) {
-		n, err := unix.Read(fd, b[len(b):cap(b)])
-		if n <= 0 {
-			return string(b), err
+	for buf = buf[:0]; len(buf) < limit; {
+		buf = slices.Grow(buf, 1)
+		switch n, err := unix.Read(fd, buf[len(buf):cap(buf)]); {
+		case errors.Is(err, unix.EINTR):
+		case err != nil:
+			return nil, &fs.PathError{Op: "read", Path: path, Err: err}
+		case n == 0:
+			return buf, nil
+		default:
+			buf = buf[:len(buf)+n]
 		}
-		b = b[:len(b)+n]
+	}
+	return nil, &fs.PathError{Op: "read", Path: path, Err: unix.EFBIG}
+}
+
+// Open opens a file with the flags of open(2) and O_CLOEXEC. Unlike package os, it does not start Go's network poller or register the
+// file there, which would double the cost of a small read or write.
+func Open(path string, flags int) (int, error) {
+	for {
+		fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil {
+			return -1, &fs.PathError{Op: "open", Path: path, Err: err}
+		}
+		return fd, nil
 	}
 }
 

@@ -7,8 +7,11 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestParseStatSeparatesOwnAndChildCPU(t *testing.T) {
@@ -61,5 +64,18 @@ func TestReadersDescribeThisProcess(t *testing.T) {
 	mounts, err := ReadMounts(Mountinfo)
 	if err != nil || !slices.ContainsFunc(mounts, func(m Mount) bool { return m.Type == "proc" && m.Point == "/proc" }) {
 		t.Errorf("/proc is not among the mounts %+v, %v", mounts, err)
+	}
+}
+
+func TestReadGrowsItsBufferUpToTheLimit(t *testing.T) {
+	path, text := filepath.Join(t.TempDir(), "file"), strings.Repeat("x", 100)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Read(path, make([]byte, 8), 101); err != nil || string(got) != text {
+		t.Errorf("below the limit: got %q, %v", got, err)
+	}
+	if got, err := Read(path, nil, 100); !errors.Is(err, unix.EFBIG) || got != nil {
+		t.Errorf("at the limit: got %q, %v, want EFBIG", got, err)
 	}
 }

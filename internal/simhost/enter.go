@@ -109,20 +109,19 @@ type Process struct {
 }
 
 // Processes lists the processes of a host, including those in nested PID namespaces. It omits the host's init process and zombies.
-func (n *Net) Processes(name string) ([]Process, error) {
+func (n *Net) Processes(name string) (found []Process) {
 	h := n.host(name)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if h.init == nil {
-		return nil, nil
+		return nil
 	}
-	var found []Process
 	for _, pid := range slices.DeleteFunc(proc.PIDs(), func(pid int) bool { return !h.has(pid) }) {
 		if argv := proc.Cmdline(pid); argv != nil { // skip processes that have exited
 			found = append(found, Process{pid, argv})
 		}
 	}
-	return found, nil
+	return found
 }
 
 // has reports whether the process runs in this simulated host. The host's init process does not count.
@@ -155,12 +154,8 @@ func (h *host) has(pid int) bool {
 // Signal sends the signal s to processes of a host, and returns how many it signaled. The callback match selects processes by
 // their command line. If the callback is nil, all processes are selected. The init process is never signaled.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) (sent int, err error) {
-	processes, err := n.Processes(name)
-	if err != nil {
-		return 0, fmt.Errorf("list the processes of %s: %w", name, err)
-	}
 	h := n.host(name)
-	for _, p := range processes {
+	for _, p := range n.Processes(name) {
 		if match != nil && !match(p.Argv) {
 			continue
 		}

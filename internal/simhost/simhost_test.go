@@ -329,9 +329,7 @@ func (n *network) sleeper(name string) *exec.Cmd {
 // sleeping counts the sleep processes in a host.
 func (n *network) sleeping(name string) (count int) {
 	n.t.Helper()
-	processes, err := n.Processes(name)
-	n.check(err, "list")
-	for _, p := range processes {
+	for _, p := range n.Processes(name) {
 		if p.Argv[0] == "sleep" {
 			count++
 		}
@@ -355,10 +353,7 @@ func TestKilledHostIsSilentAndCanReboot(t *testing.T) {
 	}
 	boot := bootID()
 	victim, other := n.sleeper("b"), n.sleeper("a")
-	processes, err := n.Processes("b")
-	if err != nil {
-		t.Fatal(err)
-	}
+	processes := n.Processes("b")
 	wait := make(chan error, 1)
 	go func() { wait <- victim.Wait() }()
 	start := time.Now()
@@ -394,7 +389,7 @@ func TestKilledHostIsSilentAndCanReboot(t *testing.T) {
 	}
 	n.Signal("a", unix.SIGKILL, nil)
 	_ = other.Wait() // the error only reports the kill
-	eventually(t, 5*time.Second, "nothing is left", func() bool { p, err := n.Processes("a"); return err == nil && len(p) == 0 })
+	eventually(t, 5*time.Second, "nothing is left", func() bool { return len(n.Processes("a")) == 0 })
 }
 
 func TestCutPersistsAcrossBoot(t *testing.T) {
@@ -591,8 +586,7 @@ func beVictim(t *testing.T) {
 		if _, err := n.Run(name, "sh", "-c", "mkdir -p $(awk '/^cgroup2? / {print $2 \"/agent/pod\"}' /proc/self/mounts)"); err != nil {
 			t.Fatal(err)
 		}
-		processes, err := n.Processes(name)
-		n.check(err, "list")
+		processes := n.Processes(name)
 		fmt.Println("pid", n.InitPID(name))
 		for _, p := range processes {
 			fmt.Println("pid", p.PID)
@@ -613,8 +607,7 @@ func TestProcessesDoesNotLeakFileDescriptors(t *testing.T) {
 	const calls = 20
 	before := open()
 	for range calls {
-		_, err := n.Processes("a")
-		n.check(err, "list processes")
+		n.Processes("a")
 	}
 	if leaked := open() - before; leaked >= calls/2 {
 		t.Errorf("%d calls left %d more files open", calls, leaked)

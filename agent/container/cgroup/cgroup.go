@@ -335,7 +335,7 @@ func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is
 // write writes a cgroup file. It avoids package os, which would double the cost by trying to register the file with Go's poller.
 func write(dir, file, value string) error {
 	path := dir + "/" + file
-	fd, err := open(path, unix.O_WRONLY|unix.O_TRUNC)
+	fd, err := proc.Open(path, unix.O_WRONLY|unix.O_TRUNC)
 	if err != nil {
 		return err
 	}
@@ -348,41 +348,3 @@ func write(dir, file, value string) error {
 
 // maxFile limits the size of a cgroup file, in bytes. Reading a larger file fails. The largest, memory.stat, has about 3 KiB.
 const maxFile = 64 << 10
-
-func readFile(path string, into []byte) ([]byte, error) {
-	fd, err := open(path, unix.O_RDONLY)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(fd)
-	text := into[:0]
-	for len(text) < maxFile {
-		if len(text) == cap(text) {
-			text = slices.Grow(text, cap(text)+512)
-		}
-		n, err := unix.Read(fd, text[len(text):cap(text)])
-		switch {
-		case errors.Is(err, unix.EINTR):
-		case err != nil:
-			return nil, &fs.PathError{Op: "read", Path: path, Err: err}
-		case n == 0:
-			return text, nil
-		default:
-			text = text[:len(text)+n]
-		}
-	}
-	return nil, fmt.Errorf("%s has more than %d bytes", path, maxFile)
-}
-
-func open(path string, flags int) (int, error) {
-	for {
-		fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0)
-		if errors.Is(err, unix.EINTR) {
-			continue
-		}
-		if err != nil {
-			return -1, &fs.PathError{Op: "open", Path: path, Err: err}
-		}
-		return fd, nil
-	}
-}

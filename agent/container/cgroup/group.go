@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 // Group is one cgroup across all hierarchies. It contains only paths, so the cgroup need not exist.
@@ -194,7 +196,7 @@ func (g Group) Unlimit(children ...string) error {
 		children, err = childNames(dir)
 	}
 	for _, name := range append([]string{"."}, children...) {
-		if limit, _ := readFile(filepath.Join(dir, name, file), make([]byte, 64)); strings.HasPrefix(string(limit), none) {
+		if limit, _ := proc.Read(filepath.Join(dir, name, file), make([]byte, 64), maxFile); strings.HasPrefix(string(limit), none) {
 			// The group is already unlimited. Skip the write, which makes the kernel check every cgroup on the machine.
 			continue
 		}
@@ -290,7 +292,7 @@ func (g Group) ProcsFiles() (files []string) {
 func readInt(dir, file, key string) (int64, error) {
 	var room [4096]byte
 	path := dir + "/" + file
-	text, err := readFile(path, room[:])
+	text, err := proc.Read(path, room[:], maxFile)
 	if err != nil {
 		return -1, err
 	}
