@@ -122,7 +122,7 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 			t.Errorf("%v: requests failed until %v after the change, want at most 10s", changes, away)
 		}
 		for _, to := range changes {
-			c.Eventually(20*time.Second, to.host+" is at "+to.to+" everywhere", func() bool { return c.isAt(to.host, to.to) })
+			c.Eventually(20*time.Second, to.host+" is at "+to.to+" everywhere", func() bool { return isAt(c, to.host, to.to) })
 		}
 		c.Eventually(10*time.Second, "the hostNetwork pod has the node's address", func() bool {
 			return c.Pod("hosted").Status.PodIP == c.net.Address("node-1")
@@ -137,7 +137,7 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 }
 
 // isAt reports whether a server's addresses.json, node status and gossip entry all use the given IP address.
-func (c *Cluster) isAt(name, address string) bool {
+func isAt(c *Cluster, name, address string) bool {
 	at := []string{c.Address(name, "gossip"), c.Address(name, "http")}
 	if name != "coordinator" {
 		var n struct {

@@ -40,7 +40,7 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	p.await(`absent(ALERTS{alertname!="MusterProbesLate"} unless ALERTS{alertname="MusterDiskAlmostFull", node!="node-3"})`)
 
 	t.Log("a lost node, a full disk, broken workloads, failing snapshots and expiring certificates")
-	c.expireSoon(filepath.Join(c.dataDir("node-1"), "identity.pem"), filepath.Join(p.dir, "muster", "cert.pem"))
+	expireSoon(c, filepath.Join(c.dataDir("node-1"), "identity.pem"), filepath.Join(p.dir, "muster", "cert.pem"))
 	c.Process("node-1").Signal(syscall.SIGTERM)
 	c.Process("node-1").Wait(t, 15*time.Second)
 	c.StartAgent("node-1") // the agent reads its certificate only at start-up
@@ -108,7 +108,7 @@ func (c *Cluster) noError(err error) {
 }
 
 // tryOn runs a command on a host and returns its combined output.
-func (c *Cluster) tryOn(host string, argv ...string) (string, error) {
+func tryOn(c *Cluster, host string, argv ...string) (string, error) {
 	var out bytes.Buffer
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = &out, &out
@@ -119,14 +119,14 @@ func (c *Cluster) tryOn(host string, argv ...string) (string, error) {
 
 func (c *Cluster) runOn(host string, argv ...string) {
 	c.t.Helper()
-	if out, err := c.tryOn(host, argv...); err != nil {
+	if out, err := tryOn(c, host, argv...); err != nil {
 		c.t.Fatalf("%v: %v\n%s", argv, err, out)
 	}
 }
 
 // expireSoon replaces the first certificate in each PEM file with a certificate that expires in three days. To sign the new
 // certificates, it reads the CA's key from a snapshot of the store.
-func (c *Cluster) expireSoon(paths ...string) {
+func expireSoon(c *Cluster, paths ...string) {
 	file := filepath.Join(c.Dir, "ca.snapshot")
 	c.Muster("snapshot", "save", file)
 	var stored struct{ Certificate, Key []byte }
@@ -191,7 +191,7 @@ func startPrometheus(c *Cluster) *prometheus {
 func (p *prometheus) await(queries ...string) {
 	p.c.t.Helper()
 	ask := func(query string) string {
-		out, _ := p.c.tryOn(prometheusHost, "promtool", "query", "instant", "http://127.0.0.1:9090", query) // out includes the error
+		out, _ := tryOn(p.c, prometheusHost, "promtool", "query", "instant", "http://127.0.0.1:9090", query) // out includes the error
 		return out
 	}
 	all := "count(" + strings.Join(queries, ") and count(") + ")"

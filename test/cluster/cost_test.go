@@ -105,7 +105,7 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 
 // attempts returns the total number of probe attempts. It counts only the attempts since each probe's result last changed, so the
 // caller must keep the results stable.
-func (c *Cluster) attempts() (sum int) {
+func attempts(c *Cluster) (sum int) {
 	c.t.Helper()
 	var list struct {
 		Items []struct {
@@ -156,13 +156,13 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	}
 	outside := slices.DeleteFunc(c.find(func(argv []string) bool { return mentions(append([]string{""}, argv...), c.dataDir("node-1")) }),
 		func(pid int) bool { return inside[pid] || pid == agent[0] })
-	agentBefore, outsideBefore, counted := cpuTime(t, agent), cpuTime(t, outside), c.attempts()
+	agentBefore, outsideBefore, counted := cpuTime(t, agent), cpuTime(t, outside), attempts(c)
 	if err := spawner.Start(); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(window)
 	in.Close()
-	agents, supervisors, done := cpuTime(t, agent)-agentBefore, cpuTime(t, outside)-outsideBefore, c.attempts()-counted
+	agents, supervisors, done := cpuTime(t, agent)-agentBefore, cpuTime(t, outside)-outsideBefore, attempts(c)-counted
 	containers, _ := containerUsage(t, groups)
 	containers -= containersBefore
 	if err := spawner.Wait(); err != nil {

@@ -32,7 +32,7 @@ func restartsInPlace(outage time.Duration) []restart {
 	}
 	return []restart{
 		{name: "a coordinator outage", cause: func(c *Cluster) {
-			c.killServer("coordinator")
+			killServer(c, "coordinator")
 			expire(c)
 			c.StartCoordinator()
 		}},
@@ -42,7 +42,7 @@ func restartsInPlace(outage time.Duration) []restart {
 			c.net.Heal(onlyNode)
 		}},
 		{name: "a sealed lease", cause: func(c *Cluster) {
-			c.killServer(onlyNode)
+			killServer(c, onlyNode)
 			c.Eventually(2*time.Minute, "the coordinator looks for another node", func() bool {
 				return strings.Contains(c.Muster("get", "events"), "FailedScheduling")
 			})
@@ -80,20 +80,20 @@ func restartsInPlace(outage time.Duration) []restart {
 var restoreAfterExpiry = restart{name: "a restore", forgets: true, cause: func(c *Cluster) {
 	file := filepath.Join(c.Dir, "a.snapshot")
 	c.Muster("snapshot", "save", file)
-	c.killServer("coordinator")
+	killServer(c, "coordinator")
 	c.Eventually(time.Minute, "the lease expires", func() bool { return len(c.Supervisors(onlyNode)) == 0 })
 	c.restore(file)
 	c.StartCoordinator()
 }}
 
-func (c *Cluster) killServer(name string) {
+func killServer(c *Cluster, name string) {
 	c.t.Helper()
 	c.signal(syscall.SIGKILL, c.Process(name).Pid())
 	c.Process(name).Wait(c.t, time.Minute)
 }
 
 // newInstance waits until a pod is Ready with a container other than old, and accepts commands. It returns the container's ID.
-func (c *Cluster) newInstance(pod, old string) (id string) {
+func newInstance(c *Cluster, pod, old string) (id string) {
 	c.t.Helper()
 	c.Eventually(4*time.Minute, pod+" is Ready with a new container", func() bool {
 		p := c.Pod(pod)
@@ -128,7 +128,7 @@ spec:
 `
 
 // mustHaveStarts checks how many starts the pod "diary" finds in its volumes on disk and in memory.
-func (c *Cluster) mustHaveStarts(when string, disk, memory int) {
+func mustHaveStarts(c *Cluster, when string, disk, memory int) {
 	c.t.Helper()
 	got := c.Muster("exec", "diary", "--", "sh", "-c", "echo $(for v in disk part memory; do wc -l </mnt/$v/f; done)")
 	if want := fmt.Sprintln(disk, disk, memory); got != want {
@@ -147,14 +147,14 @@ func TestOnHostsVolumesAndLastLogSurviveRestartsInPlace(t *testing.T) {
 			t.Parallel()
 			c := Start(t, 1, OnHosts(t, 1))
 			c.Apply(diary)
-			first := c.newInstance("diary", "")
+			first := newInstance(c, "diary", "")
 			r.cause(c)
-			c.newInstance("diary", first)
+			newInstance(c, "diary", first)
 			inMemory := 2
 			if r.reboots {
 				inMemory = 1
 			}
-			c.mustHaveStarts("after the restart", 2, inMemory)
+			mustHaveStarts(c, "after the restart", 2, inMemory)
 			if log, err := c.Try("logs", "diary", "--previous"); !r.forgets && log != "start 1\n" {
 				t.Errorf("the previous log is %q, %v, want the first start", log, err)
 			}
@@ -184,13 +184,13 @@ func TestPostgreSQLOnAnEmptyDirKeepsItsRows(t *testing.T) {
 		})
 		return c.Muster("exec", "db", "--", "psql", "-U", "postgres", "-Atq", "-c", sql)
 	}
-	id := c.newInstance("db", "")
+	id := newInstance(c, "db", "")
 	query("create table t (n int)")
 	for i, r := range append(restartsInPlace(30*time.Second), restoreAfterExpiry) {
 		query("insert into t select generate_series(1, 1000)")
 		begin := time.Now()
 		r.cause(c)
-		id = c.newInstance("db", id)
+		id = newInstance(c, "db", id)
 		if got, want := query("select count(*) from t"), fmt.Sprintln(1000*(i+1)); got != want {
 			t.Fatalf("after %s: %q rows, want %q", r.name, got, want)
 		}
@@ -207,12 +207,12 @@ func TestOnHostsAMoveEmptiesAnEmptyDirAndSaysSo(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2, OnHosts(t, 2))
 	c.Apply(diary)
-	id := c.newInstance("diary", "")
+	id := newInstance(c, "diary", "")
 	home := c.Pod("diary").Spec.NodeName
 
-	c.killServer(home) // the agent misses the move
-	id = c.newInstance("diary", id)
-	c.mustHaveStarts("after the failover", 1, 1)
+	killServer(c, home) // the agent misses the move
+	id = newInstance(c, "diary", id)
+	mustHaveStarts(c, "after the failover", 1, 1)
 	c.Eventually(20*time.Second, "an event names the volume", func() bool {
 		return strings.Contains(c.Muster("get", "events"), `the emptyDir "disk" starts empty`)
 	})
@@ -223,8 +223,8 @@ func TestOnHostsAMoveEmptiesAnEmptyDirAndSaysSo(t *testing.T) {
 	})
 
 	c.Muster("move", "diary")
-	c.newInstance("diary", id)
-	c.mustHaveStarts("back on "+home, 1, 1)
+	newInstance(c, "diary", id)
+	mustHaveStarts(c, "back on "+home, 1, 1)
 	c.mustLeaveNothing()
 }
 
@@ -233,7 +233,7 @@ func TestBarePodStaysWithItsHostPath(t *testing.T) {
 	c := Start(t, 2)
 	w := c.NewWriters("counter")
 	c.Apply(strings.Replace(w.Manifest("db"), "  annotations: {muster.dev/failover: fenced}\n", "", 1))
-	id := c.newInstance("db", "")
+	id := newInstance(c, "db", "")
 	home := c.Pod("db").Spec.NodeName
 
 	deadMachine.begin(c, home)
@@ -241,7 +241,7 @@ func TestBarePodStaysWithItsHostPath(t *testing.T) {
 		return strings.Contains(c.Muster("why", "db"), "leaves its data in "+filepath.Dir(w.path)+" behind")
 	})
 	deadMachine.end(c, home)
-	id = c.newInstance("db", id)
+	id = newInstance(c, "db", id)
 	if _, err := c.Try("drain", home); err == nil || !strings.Contains(err.Error(), "--force to override): default/db") {
 		t.Errorf("drain without --force: %v", err)
 	}
@@ -249,7 +249,7 @@ func TestBarePodStaysWithItsHostPath(t *testing.T) {
 		t.Fatalf("the pod has moved: its epochs are %v", epochs)
 	}
 	c.Muster("drain", home, "--force")
-	if c.newInstance("db", id); c.Pod("db").Spec.NodeName == home {
+	if newInstance(c, "db", id); c.Pod("db").Spec.NodeName == home {
 		t.Errorf("the pod is still on %s", home)
 	}
 }
@@ -261,5 +261,5 @@ func TestCleanupUnmountsMemoryVolumes(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1) // when the test ends, Cluster.stop runs "muster dev cleanup", which fails on a mount point
 	c.Apply(diary)
-	c.newInstance("diary", "")
+	newInstance(c, "diary", "")
 }

@@ -55,7 +55,7 @@ spec:
 
 // awaitOutput repeats a client command until its output contains the string want. It returns the output, which is stdout followed
 // by stderr.
-func (c *Cluster) awaitOutput(command, want string) string {
+func awaitOutput(c *Cluster, command, want string) string {
 	c.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		_, stdout, stderr := c.runWithStatus("", strings.Fields(command)...)
@@ -97,7 +97,7 @@ func TestContainersGetKubernetesEnvironmentWithAndWithoutAnImage(t *testing.T) {
 
 	const status = " -o jsonpath={.status.containerStatuses[*]"
 	for _, ns := range []string{"host", "image"} {
-		await := func(command, want string) string { t.Helper(); return c.awaitOutput(command+" -n "+ns, want) }
+		await := func(command, want string) string { t.Helper(); return awaitOutput(c, command+" -n "+ns, want) }
 		await("get pod as-user", "1/1")
 		await("logs as-user", "hello")
 		c.Muster("exec", "-n", ns, "as-user", "--", "sh", "-ec", "echo direct > /proc/1/fd/1; kill -HUP 1")
@@ -120,12 +120,12 @@ func TestContainersGetKubernetesEnvironmentWithAndWithoutAnImage(t *testing.T) {
 			}
 		}
 	}
-	c.awaitOutput("logs allowed", "uid=1000(app)")
-	c.awaitOutput("get pod allowed"+status+".imageID}", "/app@sha256:")
-	c.awaitOutput("describe pod denied", "FailedToRetrieveImagePullSecret")
+	awaitOutput(c, "logs allowed", "uid=1000(app)")
+	awaitOutput(c, "get pod allowed"+status+".imageID}", "/app@sha256:")
+	awaitOutput(c, "describe pod denied", "FailedToRetrieveImagePullSecret")
 	for pod, reason := range map[string]string{"denied": "ImagePullBackOff", "never": "ErrImageNeverPull", "invalid": "InvalidImageName"} {
 		for _, verb := range []string{"get pod ", "why ", "logs "} {
-			c.awaitOutput(verb+pod, reason)
+			awaitOutput(c, verb+pod, reason)
 		}
 	}
 }

@@ -54,8 +54,11 @@ func (c *Cluster) leftovers(uids []string) (all []string) {
 	return all
 }
 
+// churnCluster is a cluster in which a test creates and deletes pods, and then looks for leaks.
+type churnCluster struct{ *Cluster }
+
 // inheritors finds the processes that still have the file c.inherited() open, and returns their command lines.
-func (c *Cluster) inheritors() (all [][]string) {
+func (c churnCluster) inheritors() (all [][]string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, l := range links {
 		if to, err := os.Readlink(l); err == nil && to == c.inherited() {
@@ -121,7 +124,7 @@ func TestRandomKillsCauseNoDuplicatesOrLeaks(t *testing.T) {
 	if rounds(t) >= 20 {
 		length = 5 * time.Minute
 	}
-	c := Start(t, 2)
+	c := churnCluster{Start(t, 2)}
 	dir := filepath.Dir(c.NewWriters("doubled").path)
 	for i := range pods {
 		c.Apply(lockingPod("locked-"+strconv.Itoa(i), dir))
@@ -169,7 +172,7 @@ func TestRandomKillsCauseNoDuplicatesOrLeaks(t *testing.T) {
 }
 
 // allRunning reports whether every pod is in phase Running. A pod in this phase may still have containers in restart backoff.
-func (c *Cluster) allRunning() bool {
+func (c churnCluster) allRunning() bool {
 	for _, p := range c.Pods("") {
 		if p.Status.Phase != "Running" {
 			return false
@@ -180,7 +183,7 @@ func (c *Cluster) allRunning() bool {
 
 func TestPodChurnLeaksNothing(t *testing.T) {
 	const pods = 200
-	Start(t, 2).churn(sleepers("many", pods), pods)
+	churnCluster{Start(t, 2)}.churn(sleepers("many", pods), pods)
 }
 
 func TestImagePodChurnLeaksNothing(t *testing.T) {
@@ -195,7 +198,7 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 		Cmd:     []string{"sh", "-ec", "mkdir -p /a/b; chmod 0 /a; touch /data/f; setsid sleep 1000000 & touch /ready; exec sleep 1000000"},
 		Volumes: map[string]struct{}{"/data": {}},
 	}))
-	c := Start(t, 2, WithImages("--allow-privileged-pods=false", "--run-as="))
+	c := churnCluster{Start(t, 2, WithImages("--allow-privileged-pods=false", "--run-as="))}
 	withImage := strings.NewReplacer(`command: [sleep, "1000000"]`, "image: "+image, `["true"]`, "[test, -e, /ready]")
 	c.churn(withImage.Replace(sleepers("many", pods)), pods)
 
@@ -208,7 +211,7 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 }
 
 // churn creates and deletes a Deployment and checks that its pods leak nothing. "make soak" repeats this 10 times.
-func (c *Cluster) churn(manifest string, pods int) {
+func (c churnCluster) churn(manifest string, pods int) {
 	c.t.Helper()
 	times := 1
 	if rounds(c.t) >= 20 {

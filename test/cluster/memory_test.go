@@ -23,20 +23,20 @@ import (
 // which the kernel can drop at any time. If MUSTER_BASELINE_BIN names another build, it gets the same steps, and the ratio is reported too.
 
 // builds has one cluster without agents for MUSTER_BIN, and a second one for MUSTER_BASELINE_BIN.
-type builds []*Cluster
+type builds []build
 
 func startBuilds(b *testing.B) builds {
 	b.Helper()
 	metrics := WithCoordinator("--metrics-auth=none")
-	all := builds{Start(b, 0, metrics)}
+	all := builds{{Start(b, 0, metrics)}}
 	if baseline := os.Getenv("MUSTER_BASELINE_BIN"); baseline != "" {
-		all = append(all, Start(b, 0, metrics, func(c *Cluster) { c.bin = baseline }))
+		all = append(all, build{Start(b, 0, metrics, func(c *Cluster) { c.bin = baseline })})
 	}
 	return all
 }
 
 // report runs a step for each build in turn, and reports the number of MiB that it returns.
-func (all builds) report(b *testing.B, name string, step func(*Cluster) float64) {
+func (all builds) report(b *testing.B, name string, step func(build) float64) {
 	b.Helper()
 	own := step(all[0])
 	b.ReportMetric(own, name+"-MiB")
@@ -59,8 +59,11 @@ func anonymousMiB(p *Process) float64 {
 	return kib / 1024
 }
 
+// build is a cluster without agents, whose coordinator is measured.
+type build struct{ *Cluster }
+
 // peakDuring returns the coordinator's highest memory use while do runs. It samples every 2 ms.
-func (c *Cluster) peakDuring(do func()) (peak float64) {
+func (c build) peakDuring(do func()) (peak float64) {
 	p, done := c.Process("coordinator"), make(chan struct{})
 	var sampling sync.WaitGroup
 	defer sampling.Wait()
@@ -80,7 +83,7 @@ func (c *Cluster) peakDuring(do func()) (peak float64) {
 }
 
 // peakOfNextStart restarts the coordinator, and returns its highest memory use until it has served for two seconds.
-func (c *Cluster) peakOfNextStart() float64 {
+func (c build) peakOfNextStart() float64 {
 	p := c.Process("coordinator")
 	c.noError(p.Signal(syscall.SIGTERM))
 	p.Wait(c.t, time.Minute)
@@ -91,7 +94,7 @@ func (c *Cluster) peakOfNextStart() float64 {
 	})
 }
 
-func (c *Cluster) dialAPI() *grpc.ClientConn {
+func (c build) dialAPI() *grpc.ClientConn {
 	config, err := clientconfig.Load(filepath.Join(c.dataDir("coordinator"), "client.yaml"))
 	c.noError(err)
 	context, err := config.Context(config.CurrentContext)
@@ -103,7 +106,7 @@ func (c *Cluster) dialAPI() *grpc.ClientConn {
 }
 
 // writeConfigMaps writes values of the given size in bytes to a number of ConfigMaps in turn.
-func (c *Cluster) writeConfigMaps(writes, objects, size int) {
+func (c build) writeConfigMaps(writes, objects, size int) {
 	conn := c.dialAPI()
 	for i := range writes {
 		m := &musterv1.ConfigMap{
@@ -117,7 +120,7 @@ func (c *Cluster) writeConfigMaps(writes, objects, size int) {
 
 var storeSize = regexp.MustCompile(`(?m)^muster_store_size_bytes\S* (\S+)`)
 
-func (c *Cluster) storeMiB() float64 {
+func (c build) storeMiB() float64 {
 	size, err := strconv.ParseFloat(storeSize.FindStringSubmatch(c.scrape("coordinator"))[1], 64)
 	c.noError(err)
 	return size / (1 << 20)
@@ -126,26 +129,26 @@ func (c *Cluster) storeMiB() float64 {
 // BenchmarkMemoryAfterRewrites writes 100 kB to one ConfigMap 3,000 times. It takes 11 minutes, because it waits for etcd's compaction.
 func BenchmarkMemoryAfterRewrites(b *testing.B) {
 	all := startBuilds(b)
-	all.report(b, "writing", func(c *Cluster) float64 { return c.peakDuring(func() { c.writeConfigMaps(3000, 1, 100_000) }) })
+	all.report(b, "writing", func(c build) float64 { return c.peakDuring(func() { c.writeConfigMaps(3000, 1, 100_000) }) })
 	for _, c := range all {
 		c.Eventually(20*time.Minute, "the store is compacted", func() bool { time.Sleep(5 * time.Second); return c.storeMiB() < 10 })
 	}
-	all.report(b, "compacted", func(c *Cluster) float64 { return anonymousMiB(c.Process("coordinator")) })
-	all.report(b, "start", (*Cluster).peakOfNextStart)
+	all.report(b, "compacted", func(c build) float64 { return anonymousMiB(c.Process("coordinator")) })
+	all.report(b, "start", build.peakOfNextStart)
 }
 
 // BenchmarkMemoryOfLargeObjects stores 600 ConfigMaps of 500 kB, which is 286 MiB.
 func BenchmarkMemoryOfLargeObjects(b *testing.B) {
 	all := startBuilds(b)
-	all.report(b, "writing", func(c *Cluster) float64 { return c.peakDuring(func() { c.writeConfigMaps(600, 600, 500_000) }) })
-	all.report(b, "start", (*Cluster).peakOfNextStart)
+	all.report(b, "writing", func(c build) float64 { return c.peakDuring(func() { c.writeConfigMaps(600, 600, 500_000) }) })
+	all.report(b, "start", build.peakOfNextStart)
 }
 
 // BenchmarkMemoryOfWatches opens 50 watches of 2,000 pods, each on its own connection.
 func BenchmarkMemoryOfWatches(b *testing.B) {
 	const watches, pods = 50, 2000
 	all := startBuilds(b)
-	all.report(b, "before", func(c *Cluster) float64 {
+	all.report(b, "before", func(c build) float64 {
 		c.Apply(fmt.Sprintf(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {replicas: %d,
   selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [
     {name: web, command: [sleep, "1000"], readinessProbe: {httpGet: {path: /, port: 8080}}}]}}}}`, pods))
@@ -153,7 +156,7 @@ func BenchmarkMemoryOfWatches(b *testing.B) {
 		time.Sleep(5 * time.Second)
 		return anonymousMiB(c.Process("coordinator"))
 	})
-	all.report(b, "watching", func(c *Cluster) float64 {
+	all.report(b, "watching", func(c build) float64 {
 		return c.peakDuring(func() {
 			var syncing sync.WaitGroup
 			for range watches {

@@ -22,7 +22,7 @@ func init() {
 				// Without a limit for all pods, the scores alone would pick the right victim. But the whole machine would have run out.
 				c.runOn("coordinator", "sh", "-c", "grep -x $((474 << 20)) /sys/fs/cgroup/memory/muster/*/memory.limit_in_bytes")
 				c.eventuallyPrints("out of memory", "why", "fills-memory")
-				c.mustHaveLowOOMScores()
+				mustHaveLowOOMScores(c)
 			},
 		},
 		badPod{
@@ -62,7 +62,7 @@ func silenceResolver(t *testing.T, c *Cluster) {
 }
 
 // mustHaveLowOOMScores checks the agent, the guard and the supervisors. Without the right to lower a score, they have the test's.
-func (c *Cluster) mustHaveLowOOMScores() {
+func mustHaveLowOOMScores(c *Cluster) {
 	c.t.Helper()
 	want, err := exec.Command("sh", "-c", "echo -999 > /proc/self/oom_score_adj; cat /proc/self/oom_score_adj").Output()
 	if err != nil {

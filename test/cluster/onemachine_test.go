@@ -71,7 +71,7 @@ spec: {selector: {role: bystander}, ports: [{port: 8080}]}
 		passed := t.Run(bad.name, func(t *testing.T) {
 			c := new(*machine)
 			c.t = t
-			defer c.pollAPI()()
+			defer pollAPI(c)()
 			if bad.before != nil {
 				bad.before(t, c)
 			}
@@ -200,7 +200,7 @@ func skipUnlessCI(t *testing.T, format string, args ...any) {
 }
 
 // pollAPI calls the API from the host "outside" until stop is called, each time on a new connection. A failed call fails the test.
-func (c *Cluster) pollAPI() (stop func()) {
+func pollAPI(c *Cluster) (stop func()) {
 	dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (conn net.Conn, err error) {
 		err = c.net.Do("outside", func() error { conn, err = new(net.Dialer).DialContext(ctx, "tcp4", c.join); return err })
 		return conn, err

@@ -132,7 +132,7 @@ type peers struct {
 }
 
 // startPeers starts a pod that executes runPeer on each node, and waits until all are ready.
-func (c *Cluster) startPeers() *peers {
+func startPeers(c *Cluster) *peers {
 	c.t.Helper()
 	p := &peers{c: c, dir: filepath.Join(c.Dir, "shared"), addrs: map[string]string{}}
 	if err := os.MkdirAll(p.dir, 0o777); err != nil {
@@ -275,7 +275,7 @@ func TestOnHostsPodsReachEachOtherWithoutNAT(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 3, OnHosts(t, 3))
-	p := c.startPeers()
+	p := startPeers(c)
 	p.mustReach(20*time.Second, "at first")
 	p.mustPublish()
 	for _, tc := range []struct {

@@ -50,7 +50,7 @@ echo " exit $?"
 cat err
 `
 
-func (c *Cluster) mustForward(t *testing.T, want string) {
+func mustForward(t *testing.T, c *Cluster, want string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
@@ -73,7 +73,7 @@ func TestPortsOfAPodAreForwarded(t *testing.T) {
 	c := Start(t, 1)
 	c.Apply(echoPod)
 	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
-	c.mustForward(t, "port 81 of pod/echo: ")
+	mustForward(t, c, "port 81 of pod/echo: ")
 }
 
 // The agent connects from inside the pod's network namespace, so it can reach servers that listen only on loopback.
@@ -83,7 +83,7 @@ func TestOnHostsPortsOnAPodsLoopbackAreForwarded(t *testing.T) {
 	c := Start(t, 1, OnHosts(t, 1))
 	c.Apply(echoPod + `    args: ["127.0.0.1"]` + "\n")
 	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
-	c.mustForward(t, "nothing listens there")
+	mustForward(t, c, "nothing listens there")
 }
 
 func TestApplyingGetOutputChangesNothing(t *testing.T) {

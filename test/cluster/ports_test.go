@@ -34,7 +34,7 @@ func init() {
 
 // startDefaultNode runs the coordinator and the agent node-1 on one host, on free ports. The agent has machineImage and the default
 // restrictions for pods. The host of node-2 has no server.
-func startDefaultNode(t *testing.T, flags ...string) *Cluster {
+func startDefaultNode(t *testing.T, flags ...string) defaultNode {
 	t.Helper()
 	Binary(t)
 	t.Parallel()
@@ -43,7 +43,7 @@ func startDefaultNode(t *testing.T, flags ...string) *Cluster {
 	if _, err := c.run(string(imagetest.Archive(t, machineImage, imagetest.BusyBox(t, sleepForever))), "image", "import", "-"); err != nil {
 		t.Fatal(err)
 	}
-	return c
+	return defaultNode{c}
 }
 
 // webPod returns a pod that serves the text "pod" on a port of all its addresses, or on the given ADDRESS:PORT.
@@ -52,8 +52,11 @@ func webPod(name, listen, fields string, spec ...string) string {
 	return fastPod(name, fmt.Sprintf("image: %s, command: [sh, -c, %q], %s", machineImage, script, fields), spec...)
 }
 
+// defaultNode is the cluster that startDefaultNode returns.
+type defaultNode struct{ *Cluster }
+
 // serveOnNode runs a web server on the host of node-1. It answers "node", and counts its connections.
-func (c *Cluster) serveOnNode(address string) (connections *atomic.Int32, stop func()) {
+func (c defaultNode) serveOnNode(address string) (connections *atomic.Int32, stop func()) {
 	c.t.Helper()
 	var l net.Listener
 	if err := c.net.Do("coordinator", func() (err error) { l, err = net.Listen("tcp", address); return err }); err != nil {
@@ -70,7 +73,7 @@ func (c *Cluster) serveOnNode(address string) (connections *atomic.Int32, stop f
 }
 
 // answerAt returns the body that a client on another host gets from a port of node-1, or "" if it gets none.
-func (c *Cluster) answerAt(port string) string {
+func (c defaultNode) answerAt(port string) string {
 	var conn net.Conn
 	if c.net.Do("node-2", func() (err error) {
 		conn, err = net.DialTimeout("tcp4", c.host("node-1")+":"+port, time.Second)
@@ -86,19 +89,19 @@ func (c *Cluster) answerAt(port string) string {
 	return body
 }
 
-func (c *Cluster) mustWarn(pod, reason, text string) {
+func (c defaultNode) mustWarn(pod, reason, text string) {
 	c.t.Helper()
 	c.Eventually(30*time.Second, pod+" has a warning with "+text, func() bool { return strings.Contains(c.warning(pod, reason), text) })
 }
 
-func (c *Cluster) mustBeReady(pods ...string) {
+func (c defaultNode) mustBeReady(pods ...string) {
 	c.t.Helper()
 	for _, name := range pods {
 		c.Eventually(30*time.Second, name+" is ready", func() bool { p := c.Pod(name); return p.Ready() })
 	}
 }
 
-func (c *Cluster) restartAgent(name string, flags ...string) {
+func (c defaultNode) restartAgent(name string, flags ...string) {
 	c.t.Helper()
 	_ = c.Process(name).Signal(syscall.SIGTERM)
 	c.Process(name).Wait(c.t, 15*time.Second)

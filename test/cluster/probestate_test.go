@@ -31,7 +31,10 @@ type probeState struct {
 	}
 }
 
-func (c *Cluster) probeStates() []probeState {
+// probedCluster is a cluster whose probe states a test follows through restarts.
+type probedCluster struct{ *Cluster }
+
+func (c probedCluster) probeStates() []probeState {
 	c.t.Helper()
 	var list struct{ Items []probeState }
 	if err := c.JSON(&list, "get", "probes"); err != nil {
@@ -42,7 +45,7 @@ func (c *Cluster) probeStates() []probeState {
 
 // probedPods starts n pods with a liveness and a readiness probe. The readiness probes of the odd pods fail. It returns the states of
 // all probes, after each has run.
-func (c *Cluster) probedPods(n int) (states []probeState) {
+func (c probedCluster) probedPods(n int) (states []probeState) {
 	c.t.Helper()
 	var pods strings.Builder
 	for i := range n {
@@ -77,7 +80,7 @@ spec:
 }
 
 // snapshotWith waits until the store no longer changes, and saves a snapshot that must have the probes of n pods. It returns the file.
-func (c *Cluster) snapshotWith(n int) string {
+func (c probedCluster) snapshotWith(n int) string {
 	c.t.Helper()
 	file, last, quiet := filepath.Join(c.Dir, "probes.snapshot"), "", time.Now()
 	c.Eventually(30*time.Second, "the verdicts are stored", func() bool {
@@ -93,7 +96,7 @@ func (c *Cluster) snapshotWith(n int) string {
 	return file
 }
 
-func (c *Cluster) killProcesses(names ...string) {
+func (c probedCluster) killProcesses(names ...string) {
 	c.t.Helper()
 	for _, name := range names {
 		if err := c.Process(name).Signal(syscall.SIGKILL); err != nil {
@@ -105,7 +108,7 @@ func (c *Cluster) killProcesses(names ...string) {
 
 func TestVerdictsOutliveAllAgentsAndTheCoordinator(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2, WithLease(time.Minute, time.Minute))
+	c := probedCluster{Start(t, 2, WithLease(time.Minute, time.Minute))}
 	want := c.probedPods(20)
 	snapshot := c.snapshotWith(20)
 	for i := range want {
@@ -141,7 +144,7 @@ func TestVerdictsOutliveAllAgentsAndTheCoordinator(t *testing.T) {
 
 func TestHistoryHasTheChangesOnTheOldNodeAfterAMove(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2)
+	c := probedCluster{Start(t, 2)}
 	c.probedPods(2)
 	from := c.Pod("p1").Spec.NodeName
 	to := map[string]string{"node-1": "node-2", "node-2": "node-1"}[from]
@@ -164,7 +167,7 @@ func TestAnEtcdClientCanReadTheVerdicts(t *testing.T) {
 	Binary(t) // if MUSTER_BIN is not set, skip the test before etcd starts
 	t.Parallel()
 	db := etcdtest.Start(t, etcdtest.Config{})
-	c := Start(t, 1, WithCoordinator("--etcd-endpoints", db.URL))
+	c := probedCluster{Start(t, 1, WithCoordinator("--etcd-endpoints", db.URL))}
 	want := map[string]string{}
 	for _, s := range c.probedPods(4) {
 		want[s.Pod.Name+" "+s.Kind] = fmt.Sprint(s.Verdict, s.Since.UTC(), s.Cause.Output)

@@ -17,8 +17,11 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
+// proxyCluster is a cluster on simulated hosts, whose network state a test inspects.
+type proxyCluster struct{ *Cluster }
+
 // networkState lists a host's nftables tables, and the network interfaces and routes that muster has added.
-func (c *Cluster) networkState(host string) (found []string) {
+func (c proxyCluster) networkState(host string) (found []string) {
 	err := c.net.Do(host, func() error {
 		tables, err := new(nftables.Conn).ListTables()
 		for _, t := range tables {
@@ -44,7 +47,7 @@ func (c *Cluster) networkState(host string) (found []string) {
 	return found
 }
 
-func (c *Cluster) dialFrom(host, address string) (conn net.Conn, err error) {
+func (c proxyCluster) dialFrom(host, address string) (conn net.Conn, err error) {
 	err = c.net.Do(host, func() error {
 		conn, err = net.DialTimeout("tcp4", address, 5*time.Second)
 		return err
@@ -67,7 +70,7 @@ func getOver(conn net.Conn) error {
 func TestOnHostsServicesOutliveAgentsAndRemovedNodesKeepNoRules(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c := Start(t, 2, OnHosts(t, 2), WithLease(30*time.Second, 30*time.Second))
+	c := proxyCluster{Start(t, 2, OnHosts(t, 2), WithLease(30*time.Second, 30*time.Second))}
 	c.Apply(`apiVersion: v1
 kind: Service
 metadata: {name: web}
@@ -133,7 +136,7 @@ spec:
 
 // watchRules returns two functions that inspect a node's nftables maps for Services. The first function reads the checksum of the
 // maps, and the second counts their endpoints.
-func (c *Cluster) watchRules(node string) (checksum func() string, endpoints func() int) {
+func (c proxyCluster) watchRules(node string) (checksum func() string, endpoints func() int) {
 	var conn *nftables.Conn
 	if err := c.net.Do(node, func() (err error) { conn, err = nftables.New(nftables.AsLasting()); return err }); err != nil {
 		c.t.Fatal(err)
@@ -160,7 +163,7 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 		t.Skip("a measurement: set MUSTER_ROUNDS=20")
 	}
 	const services, nodes, changes = 5000, 3, 100
-	c := Start(t, nodes, OnHosts(t, nodes), WithLease(30*time.Second, 30*time.Second))
+	c := proxyCluster{Start(t, nodes, OnHosts(t, nodes), WithLease(30*time.Second, 30*time.Second))}
 	endpoints := func(i, last int) string {
 		return fmt.Sprintf("---\napiVersion: v1\nkind: Endpoints\nmetadata: {name: s%d}\nsubsets: [{ports: [{port: 8080}], addresses: "+
 			"[{ip: %[2]s.2}, {ip: %[2]s.3}, {ip: %[2]s.4}, {ip: %[2]s.%d}]}]\n", i, fmt.Sprintf("10.%d.%d", 200+i/256, i%256), last)

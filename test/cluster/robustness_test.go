@@ -269,7 +269,7 @@ func testUpdates(t *testing.T, c *Cluster) {
 }
 
 // identities returns the pod name, UID, node and ID of each container. Tests compare the results to detect restarts and moves.
-func (c *Cluster) identities() []string {
+func identities(c *Cluster) []string {
 	var all []string
 	for _, p := range c.Pods("") {
 		for _, s := range p.Status.ContainerStatuses {
@@ -280,7 +280,7 @@ func (c *Cluster) identities() []string {
 }
 
 func testGarbageInput(t *testing.T, c *Cluster) {
-	before := c.identities()
+	before := identities(c)
 	noise := make([]byte, 60<<10)
 	if _, err := rand.Read(noise); err != nil {
 		t.Fatal(err)
@@ -311,13 +311,13 @@ func testGarbageInput(t *testing.T, c *Cluster) {
 			t.Fatalf("%s exited", server)
 		}
 	}
-	if after := c.identities(); !slices.Equal(before, after) || len(before) == 0 || len(c.ReadyNodes()) != 2 {
+	if after := identities(c); !slices.Equal(before, after) || len(before) == 0 || len(c.ReadyNodes()) != 2 {
 		t.Errorf("before %v, after %v", before, after)
 	}
 }
 
 func testPausedCoordinator(t *testing.T, c *Cluster) {
-	before := c.identities()
+	before := identities(c)
 	p := c.Process("coordinator")
 	if err := p.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -329,7 +329,7 @@ func testPausedCoordinator(t *testing.T, c *Cluster) {
 		t.Errorf("the paused coordinator responded after %v", d)
 	}
 	c.Eventually(15*time.Second, "both nodes are Ready", func() bool { return len(c.ReadyNodes()) == 2 })
-	if after := c.identities(); !slices.Equal(before, after) {
+	if after := identities(c); !slices.Equal(before, after) {
 		t.Errorf("before %v, after %v", before, after)
 	}
 }

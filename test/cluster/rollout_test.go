@@ -8,9 +8,12 @@ import (
 	"time"
 )
 
+// rolloutCluster is a cluster in which a test counts the ready pods during a rollout.
+type rolloutCluster struct{ *Cluster }
+
 // watchMinReady polls the matching pods until stop is closed. It returns the minimum number of ready, non-terminating pods, and a
 // dump of the pods at that time.
-func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least int, seen string) {
+func (c rolloutCluster) watchMinReady(selector string, stop <-chan struct{}) (least int, seen string) {
 	least = 1 << 30
 	for {
 		n := 0
@@ -34,7 +37,7 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 
 // minReadyDuring returns the lowest number of Ready pods that it saw while the callback ran. The second result describes the pods
 // at that moment.
-func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
+func (c rolloutCluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
 	watching.Go(func() { least, seen = c.watchMinReady(selector, stop) })
@@ -46,7 +49,7 @@ func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen 
 
 func TestConcurrentDrainsRespectBudgetAndMoveBarePods(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 3)
+	c := rolloutCluster{Start(t, 3)}
 	c.Apply(sleepers("web", 6) + `---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -94,7 +97,7 @@ spec:
 
 func TestARolloutKeepsItsPodsAvailableAndCanBeUndone(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2)
+	c := rolloutCluster{Start(t, 2)}
 	manifest := func(command string) string {
 		text := strings.Replace(sleepers("web", 4), "replicas: 4",
 			"replicas: 4\n  minReadySeconds: 1\n  progressDeadlineSeconds: 15\n  strategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}", 1)

@@ -93,21 +93,24 @@ spec:
 	return text
 }
 
+// serverCluster is a cluster that runs the images of real servers.
+type serverCluster struct{ *Cluster }
+
 // mustPrint runs a bash command in a pod and checks that the output contains the string want.
-func (c *Cluster) mustPrint(pod, command, want string) {
+func (c serverCluster) mustPrint(pod, command, want string) {
 	c.t.Helper()
 	if got, err := c.Try("exec", pod, "--", "bash", "-c", command); err != nil || !strings.Contains(got, want) {
 		c.t.Errorf("%s: %s: got %q, %v, want %q", pod, command, got, err, want)
 	}
 }
 
-func (c *Cluster) requestsLogged(s realServer) int {
+func (c serverCluster) requestsLogged(s realServer) int {
 	return strings.Count(c.Muster("logs", s.name), s.logged)
 }
 
 // mustServe waits until the server's pod is Ready and the callback returns true. It then sends a request, and checks the response
 // and the server's log. The parameter state appears only in failure messages.
-func (c *Cluster) mustServe(s realServer, state string, reached func(Pod) bool) {
+func (c serverCluster) mustServe(s realServer, state string, reached func(Pod) bool) {
 	c.t.Helper()
 	c.Eventually(5*time.Minute, s.name+" is Ready "+state, func() bool {
 		p := c.Pod(s.name)
@@ -154,7 +157,7 @@ func TestRealServersRunOnDefaultNodes(t *testing.T) {
 	}
 	shared := t.TempDir() // all hosts have the same file system, so a hostPath acts as shared storage
 	servers := realServers(filepath.Join(shared, "postgres"))
-	c := Start(t, 0, OnHosts(t, 2), WithLease(30*time.Second, 30*time.Second))
+	c := serverCluster{Start(t, 0, OnHosts(t, 2), WithLease(30*time.Second, 30*time.Second))}
 	registry := c.host("coordinator") + ":5000"
 	c.serveImages(registry, images, servers)
 	nodes := []string{"node-1", "node-2"}

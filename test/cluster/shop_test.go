@@ -16,9 +16,12 @@ import (
 	"time"
 )
 
+// serviceCluster is a cluster on simulated hosts, from which a test sends requests to Services.
+type serviceCluster struct{ *Cluster }
+
 // fetchFrom makes the given host send an HTTP GET request to the address, and returns the response body. It uses a new connection
 // and does not retry.
-func (c *Cluster) fetchFrom(host, address string) (string, error) {
+func (c serviceCluster) fetchFrom(host, address string) (string, error) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(context.Context, string, string) (conn net.Conn, err error) {
@@ -39,7 +42,7 @@ func (c *Cluster) fetchFrom(host, address string) (string, error) {
 	return string(page), err
 }
 
-func (c *Cluster) serviceField(name, path string) string {
+func (c serviceCluster) serviceField(name, path string) string {
 	c.t.Helper()
 	return strings.TrimSpace(c.Muster("get", "service", name, "-o", "jsonpath={.spec."+path+"}"))
 }
@@ -53,7 +56,7 @@ func TestOnHostsTheShopWorksWithRealRedis(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Parallel()
-	c, program := Start(t, 3, OnHosts(t, 3)), sample(t)
+	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)
 	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), "shop.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -115,7 +118,7 @@ spec:
 
 // requestsDuring starts a request every 10 ms while the callback runs. The hosts take turns sending the requests. It returns the
 // number of requests, and the errors keyed by the request's start time.
-func (c *Cluster) requestsDuring(address string, hosts []string, do func()) (sent int, failed map[time.Time]error) {
+func (c serviceCluster) requestsDuring(address string, hosts []string, do func()) (sent int, failed map[time.Time]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	failed = map[time.Time]error{}
@@ -141,7 +144,7 @@ func (c *Cluster) requestsDuring(address string, hosts []string, do func()) (sen
 	return sent, failed
 }
 
-func (c *Cluster) awaitAnswer(from, address, want string) {
+func (c serviceCluster) awaitAnswer(from, address, want string) {
 	c.t.Helper()
 	c.Eventually(60*time.Second, from+" gets "+want, func() bool {
 		page, _ := c.fetchFrom(from, address)
@@ -152,7 +155,7 @@ func (c *Cluster) awaitAnswer(from, address, want string) {
 func TestOnHostsNoRequestFailsInRollingUpdatesOrACoordinatorRestart(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c, program, nodes := Start(t, 3, OnHosts(t, 3)), sample(t), []string{"node-1", "node-2", "node-3"}
+	c, program, nodes := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t), []string{"node-1", "node-2", "node-3"}
 	roll := func(round int) {
 		c.Apply(fmt.Sprintf(webBehindService, program, round))
 		c.Muster("rollout", "status", "deployment/web")
@@ -182,7 +185,7 @@ func TestOnHostsNoRequestFailsInRollingUpdatesOrACoordinatorRestart(t *testing.T
 func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c, program := Start(t, 3, OnHosts(t, 3)), sample(t)
+	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)
 	// Pin one pod to node-2 and another to node-3. The test kills node-3 in each round, so that node must always have a pod.
 	for _, node := range []string{"node-2", "node-3"} {
 		c.Apply(strings.NewReplacer(
@@ -199,7 +202,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	}
 	for round := range count {
 		if round > 0 {
-			rebootedMachine.end(c, "node-3")
+			rebootedMachine.end(c.Cluster, "node-3")
 			c.Muster("delete", "pods", "-l", "at=node-3") // replace the pods to reset their restart back-off
 		}
 		c.awaitAnswer("node-1", address, "on node-2")

@@ -93,7 +93,7 @@ spec:
 `, name, class, dir, more)
 }
 
-func (c *Cluster) awaitLog(dir, pod, want string) {
+func awaitLog(c *Cluster, dir, pod, want string) {
 	c.t.Helper()
 	c.Eventually(time.Minute, fmt.Sprintf("%s has logged %q", pod, want), func() bool {
 		got, _ := os.ReadFile(filepath.Join(dir, pod))
@@ -120,7 +120,7 @@ func TestOnHostsShutdownStopsPodsInOrderAndMovesThoseThatCan(t *testing.T) {
 		c.Apply(orderlyPod(name, p[0], dir, p[1]))
 	}
 	for name := range pods {
-		c.awaitLog(dir, name, "start 1")
+		awaitLog(c, dir, name, "start 1")
 	}
 	c.StartAgent("node-2")
 
@@ -129,7 +129,7 @@ func TestOnHostsShutdownStopsPodsInOrderAndMovesThoseThatCan(t *testing.T) {
 	systemd.await("READY=1")
 	c.Eventually(time.Minute, "both nodes are Ready", func() bool { return len(c.ReadyNodes()) == 2 })
 	for name := range pods {
-		c.awaitLog(dir, name, "start 1")
+		awaitLog(c, dir, name, "start 1")
 	}
 
 	systemd.stopAgent(c, "node-1", "stopping")
@@ -137,8 +137,8 @@ func TestOnHostsShutdownStopsPodsInOrderAndMovesThoseThatCan(t *testing.T) {
 	if left := c.Supervisors("node-1"); len(left) > 0 {
 		t.Errorf("supervisors %v are left", left)
 	}
-	c.awaitLog(dir, "fenced", "start 1 hook term start 1")
-	c.awaitLog(dir, "fast", "start 1 hook term start 1")
+	awaitLog(c, dir, "fenced", "start 1 hook term start 1")
+	awaitLog(c, dir, "fast", "start 1 hook term start 1")
 	if p := c.Pod("stays"); p.Ready() || p.Status.Phase != "Running" {
 		t.Errorf("the pod that stays has the status %+v", p.Status)
 	}
@@ -152,11 +152,11 @@ func TestOnHostsShutdownStopsPodsInOrderAndMovesThoseThatCan(t *testing.T) {
 
 	// The boot ID stays the same, because a new one would have to wait for the long lease.
 	c.StartAgent("node-1")
-	c.awaitLog(dir, "stays", "start 1 hook term start 2")
-	c.awaitLog(dir, "pinned", "start 1 hook term start 2")
+	awaitLog(c, dir, "stays", "start 1 hook term start 2")
+	awaitLog(c, dir, "pinned", "start 1 hook term start 2")
 	c.Apply(orderlyPod("new", "fast", dir, pods["pinned"][1]))
-	c.awaitLog(dir, "new", "start 1")
-	c.awaitLog(dir, "once", "start 1 hook term")
+	awaitLog(c, dir, "new", "start 1")
+	awaitLog(c, dir, "once", "start 1 hook term")
 }
 
 func TestOnHostsShutdownWithoutCoordinatorKeepsData(t *testing.T) {
@@ -166,13 +166,13 @@ func TestOnHostsShutdownWithoutCoordinatorKeepsData(t *testing.T) {
 	systemd, dir := newFakeSystemd(t), filepath.Dir(c.NewWriters("unused").path)
 	systemd.startAgent(c, onlyNode)
 	c.Apply(orderlyPod("db", "stay", dir, ""))
-	c.awaitLog(dir, "db", "start 1")
+	awaitLog(c, dir, "db", "start 1")
 	c.net.Cut(onlyNode)
 	systemd.stopAgent(c, onlyNode, "stopping")
-	c.awaitLog(dir, "db", "start 1 hook term")
+	awaitLog(c, dir, "db", "start 1 hook term")
 	c.net.Heal(onlyNode)
 	rebootedMachine.begin(c, onlyNode)
 	rebootedMachine.end(c, onlyNode)
-	c.awaitLog(dir, "db", "start 1 hook term start 2")
+	awaitLog(c, dir, "db", "start 1 hook term start 2")
 	c.Eventually(time.Minute, "the pod and the node are Ready", func() bool { p := c.Pod("db"); return p.Ready() && len(c.ReadyNodes()) == 1 })
 }

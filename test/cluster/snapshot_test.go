@@ -11,7 +11,7 @@ import (
 )
 
 // sleeping returns the sorted PIDs of the sleep processes with the given argument.
-func (c *Cluster) sleeping(seconds string) []int {
+func sleeping(c *Cluster, seconds string) []int {
 	pids := c.find(func(argv []string) bool {
 		return len(argv) == 2 && filepath.Base(argv[0]) == "sleep" && argv[1] == seconds
 	})
@@ -57,18 +57,18 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	}
 
 	// Change the cluster after the snapshot was taken: move, create and delete objects.
-	snapped := c.sleeping(replaced)
+	snapped := sleeping(c, replaced)
 	c.Muster("delete", "pods", "-l", "app=replaced")
 	c.Muster("move", "moved")
 	c.Apply(strings.ReplaceAll(sleepers("later", 1), "1000000", later))
 	c.Eventually(30*time.Second, "the later changes are there", func() bool {
-		now := c.sleeping(replaced)
+		now := sleeping(c, replaced)
 		renewed := len(now) == 2 && !slices.Contains(snapped, now[0]) && !slices.Contains(snapped, now[1]) // PIDs wrap, so they have no order
 		return len(c.epochs(moved)) == 2 && c.running("app=later", 1) && renewed
 	})
-	between := c.sleeping(replaced)
+	between := sleeping(c, replaced)
 	c.Muster("delete", "secret", "s")
-	before := c.sleeping(fast)
+	before := sleeping(c, fast)
 
 	// Use SIGKILL, so that fenced pods keep their normal lease of 10 s. A graceful shutdown would extend the leases.
 	p := c.Process("coordinator")
@@ -89,15 +89,15 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 		t.Error("a pod from after the snapshot is still there")
 	}
 	c.Eventually(30*time.Second, "pods missing from the snapshot are replaced without a gap", func() bool {
-		now := c.sleeping(replaced)
+		now := sleeping(c, replaced)
 		if len(now) < 2 {
 			t.Errorf("only %v run", now)
 		}
 		return c.running("app=replaced", 2) && len(now) == 2 && !slices.Contains(now, between[0]) && !slices.Contains(now, between[1])
 	})
-	c.Eventually(10*time.Second, "the Deployment created after the snapshot stops", func() bool { return len(c.sleeping(later)) == 0 })
+	c.Eventually(10*time.Second, "the Deployment created after the snapshot stops", func() bool { return len(sleeping(c, later)) == 0 })
 	unharmed := func() bool {
-		now, epochs := c.sleeping(fast), c.epochs(kept)
+		now, epochs := sleeping(c, fast), c.epochs(kept)
 		ok := slices.Equal(now, before) && len(before) == 3 && len(epochs) == 1
 		if !ok {
 			t.Logf("sleepers %v, were %v; epochs of the fenced pod: %v", now, before, epochs)

@@ -20,7 +20,7 @@ func (u *usage) known() bool   { return u.CPUCores != nil && u.MemoryBytes != ni
 func (u *usage) unknown() bool { return u.CPUCores == nil && u.MemoryBytes == nil }
 
 // top returns the usage of the named pod or node, or the zero value on error.
-func (c *Cluster) top(what, name string) usage {
+func top(c *Cluster, what, name string) usage {
 	var list struct{ Items []usage }
 	if err := c.JSON(&list, "top", what, name); err != nil || len(list.Items) != 1 {
 		return usage{}
@@ -45,11 +45,11 @@ spec:
     livenessProbe: {tcpSocket: {port: 1}, periodSeconds: 2, failureThreshold: 1000}
 `)
 	c.Eventually(45*time.Second, "the pod's usage is known", func() bool {
-		u := c.top("pods", "busy")
+		u := top(c, "pods", "busy")
 		return u.known() && *u.CPUCores > 0.01 && *u.CPUCores < 1 && *u.MemoryBytes >= 32<<20 && *u.MemoryBytes < 256<<20
 	})
 	c.Eventually(15*time.Second, "the node's usage is known", func() bool {
-		u := c.top("nodes", "node-1")
+		u := top(c, "nodes", "node-1")
 		return u.known() && *u.CPUCores > 0.01 && *u.MemoryBytes > 32<<20
 	})
 	var probes struct {
@@ -77,12 +77,12 @@ spec:
 	}
 	agent.Wait(t, 10*time.Second)
 	c.Eventually(15*time.Second, "usage is unknown", func() bool {
-		node, pod := c.top("nodes", "node-1"), c.top("pods", "busy")
+		node, pod := top(c, "nodes", "node-1"), top(c, "pods", "busy")
 		return node.Name == "node-1" && node.unknown() && pod.Pod.Name == "busy" && pod.unknown()
 	})
 	c.StartAgent("node-1")
 	c.Eventually(45*time.Second, "usage is known again", func() bool {
-		node, pod := c.top("nodes", "node-1"), c.top("pods", "busy")
+		node, pod := top(c, "nodes", "node-1"), top(c, "pods", "busy")
 		return node.known() && pod.known()
 	})
 }

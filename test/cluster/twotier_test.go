@@ -43,7 +43,7 @@ func sample(t *testing.T) string {
 }
 
 // resolve looks up a name on the DNS server that the pod uses.
-func (c *Cluster) resolve(pod, name string) []string {
+func resolve(c *Cluster, pod, name string) []string {
 	c.t.Helper()
 	at, err := c.execCommand(c.t.Context(), pod, nil, "printenv", "MUSTER_DNS").Output()
 	if err != nil {
@@ -110,7 +110,7 @@ func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
 
 	gone := func(how, ip string, since time.Time) {
 		t.Helper()
-		for slices.Contains(c.resolve(front.Metadata.Name, "back.default.svc.cluster.local."), ip) {
+		for slices.Contains(resolve(c, front.Metadata.Name, "back.default.svc.cluster.local."), ip) {
 			if time.Since(since) > 10*time.Second {
 				t.Fatalf("%s: address %s is still in DNS", how, ip)
 			}
