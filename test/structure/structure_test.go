@@ -1,0 +1,60 @@
+// Package structure checks rules about the shape of the whole source tree that the linter cannot check.
+package structure
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const root = "../.."
+
+// maxMethods limits the methods of one type. A larger type has several jobs, and a reader can't tell which state belongs to which.
+const maxMethods = 60
+
+// The methods of all files count, including tests and files for other platforms. Only generated files are exempt.
+func TestNoTypeHasMoreThan60Methods(t *testing.T) {
+	methods := map[string]int{}
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"):
+			return fs.SkipDir
+		case d.IsDir() || filepath.Ext(path) != ".go":
+			return nil
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments|parser.SkipObjectResolution)
+		if err != nil || ast.IsGenerated(file) {
+			return err
+		}
+		for _, decl := range file.Decls {
+			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv != nil {
+				methods[filepath.Dir(path)+": "+file.Name.Name+"."+typeName(f.Recv.List[0].Type)]++
+			}
+		}
+		return nil
+	})
+	if err != nil || len(methods) < 100 {
+		t.Fatalf("found %d types with methods: %v", len(methods), err)
+	}
+	for name, n := range methods {
+		if n > maxMethods {
+			t.Errorf("%s has %d methods, at most %d: move a part with its state into a type of its own", name, n, maxMethods)
+		}
+	}
+}
+
+// typeName returns the name in a receiver's type, such as "T" for *T[K].
+func typeName(receiver ast.Expr) string {
+	for n := range ast.Preorder(receiver) {
+		if name, ok := n.(*ast.Ident); ok {
+			return name.Name
+		}
+	}
+	return ""
+}
