@@ -191,10 +191,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	// A certificate from an older coordinator lacks the DNS name identity.AnyNode, which Prometheus needs to scrape the agent. Renew
-	// such a certificate early, but only once after each start of the agent.
-	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
-	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
+	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine
 		if !due() {
 			continue
@@ -207,7 +204,6 @@ func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*g
 			c.cfg.Log.Warn("certificate not renewed", "err", err)
 			continue
 		}
-		outdated = false
 		c.cfg.Log.Info("certificate renewed")
 	}
 	return nil

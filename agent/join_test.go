@@ -38,7 +38,7 @@ func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {
 		// The synctest clock cannot jump, so the test swaps in an older certificate instead.
 		aged := func(by time.Duration) *x509.Certificate {
 			begin := time.Now().Add(-by)
-			return &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(30 * 24 * time.Hour), DNSNames: []string{identity.AnyNode}}
+			return &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(30 * 24 * time.Hour)}
 		}
 		c := &certificate{
 			cfg:   &Config{Node: "n1", Log: slog.New(slog.NewTextHandler(&logged, nil))},
@@ -315,19 +315,4 @@ func TestDialerChangesCoordinatorOnlyAfterAFailedAttempt(t *testing.T) {
 			d.unconfirmed.Store(false)
 		}
 	}
-}
-
-func TestCertificateWithoutTheSharedNameIsRenewedEarly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		leaf := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(30 * 24 * time.Hour)}
-		c := &certificate{cfg: &Config{Node: "n1", Log: slog.New(slog.DiscardHandler)}, creds: &identity.Credentials{Certificate: leaf}}
-		c.holder.Set(&tls.Certificate{Leaf: leaf})
-		ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
-		defer cancel()
-		attempts := 0
-		err := c.rotate(ctx, func(context.Context) (*grpc.ClientConn, error) { attempts++; return nil, errors.New("no coordinator") })
-		if err != nil || attempts != 1 {
-			t.Errorf("got %d attempts and error %v, want one attempt", attempts, err)
-		}
-	})
 }

@@ -186,9 +186,7 @@ func (r *run) startWorkers() error {
 	if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })
 	}
-	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run)
-	r.spawn(func(ctx context.Context) error { r.api.UpgradeServices(ctx); return nil })
-	r.spawn(r.restarts.Run, r.dispatch.Run)
+	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run, r.restarts.Run, r.dispatch.Run)
 
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })

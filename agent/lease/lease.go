@@ -84,7 +84,7 @@ type Lease struct {
 }
 
 // sessionRecord is the content of sessionFile. It stores the last session number and the location of the data directory during
-// that session. Older agent versions did not store the location.
+// that session.
 type sessionRecord struct {
 	DataDirID string `json:"instance"`
 	Session   int64  `json:"session"`

@@ -113,13 +113,12 @@ func TestDataDirIDChangesAfterCopyButNotAfterReboot(t *testing.T) {
 	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
-		then  fence.Incarnation // stored by the previous run of the agent; zero if that version did not store it
+		then  fence.Incarnation // stored by the previous run of the agent
 		now   fence.Incarnation
 		moved bool
 	}{
 		{"a restart", here, here, false},
 		{"a reboot", here, fence.Incarnation{Boot: "c", Directory: "e", Machine: "m"}, false},
-		{"an upgrade", fence.Incarnation{}, here, false},
 		{"a copy on this machine", here, fence.Incarnation{Boot: "b", Directory: "copy", Machine: "copy"}, true},
 		{"a copy on another machine", here, fence.Incarnation{Boot: "c", Directory: "d", Machine: "copy"}, true},
 	} {

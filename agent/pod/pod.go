@@ -245,7 +245,7 @@ type Checkpoint struct {
 	Status        spec.PodStatus
 	Stopped       bool
 	Fenced        bool
-	FencedSandbox time.Time `json:"FenceOf"`
+	FencedSandbox time.Time
 	// Evicted is set if the node has terminated the pod permanently. It contains the message for the pod's status.
 	Evicted string `json:",omitempty"`
 	// EvictedReason is the pod's status reason if Evicted is set. It defaults to ReasonEvicted.
@@ -271,24 +271,24 @@ type ContainerCheckpoint struct {
 	// First is the container's initial restart count on this node. A pod that has moved keeps the count from its previous node.
 	First int32
 	// PostStartDone is the ID of the instance whose postStart hook has finished.
-	PostStartDone string `json:"Hooked,omitempty"`
+	PostStartDone string `json:",omitempty"`
 	// HookFailed is true if the postStart hook failed. It applies to the instance named in PostStartDone.
 	HookFailed bool `json:",omitempty"`
 	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only while the restart limiter is on.
 	LivenessKill time.Time `json:",omitzero"`
 	// Recovered is true if the liveness probe has passed since it last caused the container to be killed.
-	Recovered bool `json:"Lived,omitzero"`
+	Recovered bool `json:",omitzero"`
 	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
 	// regardless of that instance's exit code (rule 8.1).
-	MustRestart string `json:"Owed"`
+	MustRestart string
 	// Reset identifies the last instance that was replaced by the action RestartAllContainers. The value is Instance.Attempt + 1,
 	// or 0 if no instance was replaced.
 	Reset int32 `json:",omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
-	CausedReset bool `json:"Resetter,omitempty"`
+	CausedReset bool `json:",omitempty"`
 	Backoff     Backoff
 	// Terminations records how the latest instances ended, oldest first.
-	Terminations []spec.TerminationRecord `json:"Ends,omitempty"`
+	Terminations []spec.TerminationRecord `json:",omitempty"`
 	// Stop is the request to stop the newest instance, or nil.
 	Stop *StopRequest `json:",omitempty"`
 }

@@ -23,9 +23,9 @@ import (
 const maxStateBytes = 2 << 20
 
 // stateVersion is the format version of state files.
-const stateVersion = 1
+const stateVersion = 2
 
-// record is the content of a binding's state file. Its JSON names must not change, because agents read the files of older versions.
+// record is the content of a binding's state file. Its JSON names must not change, because the file outlives an upgrade.
 type record struct {
 	Version       int
 	Ref           container.PodRef
@@ -37,8 +37,8 @@ type record struct {
 	Failover      bool           `json:",omitempty"`
 	Restored      bool           `json:",omitempty"`
 	ServiceLinks  []string       `json:",omitempty"`
-	Limiter       *limiterRecord `json:"Guard,omitempty"`
-	Checkpoint    pod.Checkpoint `json:"Memory"`
+	Limiter       *limiterRecord `json:",omitempty"`
+	Checkpoint    pod.Checkpoint
 }
 
 // validUID matches the pod UIDs that are safe to use in a file name.

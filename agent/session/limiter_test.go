@@ -33,7 +33,8 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartPermits{
 			RestartPermits: &agentv1.RestartPermits{Pods: []*agentv1.RestartPermit{
-				{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
+				{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: durationpb.New(time.Minute)},
+				{Uid: "u2", Epoch: 1, ReleaseAfter: durationpb.New(10 * time.Minute)},
 			}},
 		}})
 		synctest.Wait()

@@ -136,7 +136,7 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 		u.Services = map[spec.ObjectName]*spec.ServiceRoute{}
 	}
 	u.Full = pb.GetFull()
-	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // an older coordinator does not send the CIDR
+	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // the coordinator has validated it
 	for _, s := range pb.GetServices() {
 		name, route := wire.NamedServiceFromProto(s)
 		u.Services[name] = route

@@ -53,7 +53,7 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	case *agentv1.Ask_Follow:
 		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
 	default:
-		err = fmt.Errorf("request %T: not built yet", q)
+		err = fmt.Errorf("this request is %w: upgrade the agent", container.ErrUnsupported)
 	}
 	w.end(err)
 }

@@ -266,7 +266,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
 		Node: s.cfg.Node, Session: number, DataDirId: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
-		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation, SaysHoldings: true,
+		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation,
 	}
 	o := &connection{
 		Session: s, number: number, client: client, stream: stream, cancel: cancel,
@@ -287,9 +287,6 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	watchdog.Reset(fullSyncTimeout)
 	s.generation, s.maxReconnectDelay = welcome.GetGeneration(), welcome.GetMaxReconnectDelay().AsDuration()
 	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
-	if s.deps.Images != nil && !welcome.GetSupportsImages() {
-		s.deps.Log.Warn("the coordinator is too old for images and places no pods with an image here: upgrade it")
-	}
 	s.setStandby(nil)
 	if welcome.GetAskLocalPods() {
 		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
@@ -377,9 +374,7 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 	g.Go(func() error { return o.receive(gctx, synced, watchdog) })
 	g.Go(func() error { return o.renew(gctx, streamCtx, welcome.GetRenewEvery().AsDuration()) })
 	g.Go(func() error { return o.reportEvents(gctx) })
-	if welcome.GetTakesFacts() { // an older coordinator reads the node info only from Hello
-		g.Go(func() error { return o.reportNodeInfo(gctx) })
-	}
+	g.Go(func() error { return o.reportNodeInfo(gctx) })
 	g.Go(func() error {
 		if !wake.Wait(gctx, synced) {
 			return gctx.Err()

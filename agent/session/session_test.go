@@ -742,27 +742,17 @@ func TestAMachineThatHasLostItsAddressOpensANewSession(t *testing.T) {
 	})
 }
 
-func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
-	for _, takes := range []bool{true, false} {
-		withSession(t, func(w *world) {
-			w.opening = func(l *link) error {
-				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), TakesFacts: takes}
-				l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}})
-				l.assign(&agentv1.Assignments{Full: true})
-				return nil
-			}
-		}, func(w *world) {
-			l := w.link(1)
-			w.changed <- struct{}{}
-			time.Sleep(time.Second)
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			reported := slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetInfo().GetAddress() == "192.0.2.1" })
-			if reported != takes {
-				t.Errorf("reported %v; the coordinator accepts node info: %v", reported, takes)
-			}
-		})
-	}
+func TestNodeInfoChangesAreSent(t *testing.T) {
+	withSession(t, nil, func(w *world) {
+		l := w.link(1)
+		w.changed <- struct{}{}
+		time.Sleep(time.Second)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if !slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetInfo().GetAddress() == "192.0.2.1" }) {
+			t.Error("the node info was not reported")
+		}
+	})
 }
 
 func TestResultsAreAttachedToRenewals(t *testing.T) {
@@ -1158,7 +1148,7 @@ func TestResponsesAreSentInChunks(t *testing.T) {
 		if a := w.answers[2]; len(a) != 1 || a[0].GetError().GetReason() != "NOT_FOUND" || !strings.Contains(a[0].GetError().GetMessage(), "u9") {
 			t.Errorf("unknown pod: %v", a)
 		}
-		if a := w.answers[3]; len(a) != 1 || !strings.Contains(a[0].GetError().GetMessage(), "not built yet") {
+		if a := w.answers[3]; len(a) != 1 || !strings.Contains(a[0].GetError().GetMessage(), "upgrade the agent") {
 			t.Errorf("an unknown request: %v", a)
 		}
 		if a := w.answers[4]; len(a) != 1 || len(a[0].GetResults().GetResults()) != 2 ||
@@ -1304,9 +1294,6 @@ func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 		withSession(t, func(w *world) {
 			w.holds = []spec.LocalPod{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
 			w.opening = func(l *link) error {
-				if !l.hello.GetSaysHoldings() {
-					return errors.New("hello does not set SaysHoldings")
-				}
 				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), LeaseTtl: durationpb.New(5 * time.Second), AskLocalPods: ask}
 				if err := l.stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 					return err

@@ -90,7 +90,7 @@ func (c *Client) State(ctx context.Context) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	st := State{Version: int(f.version)}
+	var st State
 	err = unmarshal(f.body, &st)
 	return st, err
 }
@@ -121,33 +121,22 @@ func (c *Client) Remove(ctx context.Context) error {
 }
 
 // Watch calls the callback with the pod's current state, and again after every change. It returns when ctx is done or the
-// connection closes. Older supervisors send only an empty State, with Changes == 0. The caller must then fetch the state with
-// [Client.State].
+// connection closes. Like all requests, it fails with ErrVersion if the supervisor's version is not supported.
 func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	defer stop()
-	if err := writeFrame(conn, reqWatch, nil); err != nil {
-		return err
-	}
-	for {
-		f, err := readFrame(conn)
-		if err != nil {
-			return err
-		}
-		if f.kind != msgChanged {
-			return errFrame
-		}
-		st := State{Version: int(f.version)}
+	f, err := roundTrip(ctx, conn, conn, reqWatch, nil)
+	for ; err == nil; f, err = readResponse(ctx, conn, conn) {
+		var st State
 		if err := unmarshal(f.body, &st); err != nil {
 			return err
 		}
 		changed(st)
 	}
+	return err
 }
 
 // ExecConn runs commands in one container instance, one at a time. It is not safe for concurrent use.

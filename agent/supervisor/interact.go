@@ -78,10 +78,6 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 // connection cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, marshal(&req)); err != nil {
-		var refused *Error
-		if errors.As(err, &refused) && refused.Code == CodeUnsupported {
-			return ExecReply{}, newError(CodeUnsupported, "the pod was started by an older version of muster: recreate the pod and try again")
-		}
 		return ExecReply{}, err
 	}
 	fds := make([]int, 0, numStreams)

@@ -259,7 +259,7 @@ func (p *PodRecord) Write(dir string) error {
 	l.bool("sharepid", p.SharePID)
 	l.bool("usernamespace", p.UserNamespace)
 	for i, m := range p.Memory {
-		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10)+":-1") // older agents expect a GID as the third field
+		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10))
 	}
 	return l.write(filepath.Join(dir, PodFile))
 }
@@ -277,11 +277,10 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 		HostPID: r.int("hostpid") != 0, SharePID: r.int("sharepid") != 0, UserNamespace: r.int("usernamespace") != 0,
 	}
 	for i := 0; ; i++ {
-		path, rest, ok := strings.Cut(r["memory"+strconv.Itoa(i)], ":")
+		path, size, ok := strings.Cut(r["memory"+strconv.Itoa(i)], ":")
 		if !ok {
 			return p, nil
 		}
-		size, _, _ := strings.Cut(rest, ":")
 		m := MemoryDir{Path: path}
 		if m.Size, err = strconv.ParseInt(size, 10, 64); err != nil {
 			return PodRecord{}, errors.New("memory " + path + ": want a size")

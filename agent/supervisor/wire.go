@@ -12,14 +12,10 @@ import (
 // Supervisors keep running across agent upgrades, so new versions may only add to the protocol. Message types and fields keep
 // their numbers, unknown fields are skipped, and unknown requests fail with CodeUnsupported. An agent works with supervisors up
 // to two versions older or newer, and must not use features that they lack. A supervisor accepts any agent.
-const Version = 2
+const Version = 3
 
-// ImageVersion is the first protocol version that supports StartConfig.Image. An older supervisor would ignore the image and run
-// the command on the host's file system.
-const ImageVersion = 2
-
-// OldestVersion is the oldest supervisor version that this build supports.
-const OldestVersion = max(1, Version-2)
+// OldestVersion is the oldest supervisor version that this build supports. Versions 1 and 2 were never released.
+const OldestVersion = max(3, Version-2)
 
 // MaxFrame is the maximum size of a message body in bytes. It is twice the 2 MiB of arguments that execve accepts. A larger frame
 // closes the connection.
@@ -255,15 +251,13 @@ func (r *ExecReply) fields() []any {
 
 // State is a pod's state as reported by its supervisor.
 type State struct {
-	// Version is the supervisor's protocol version.
-	Version int
 	// Fence is FenceKernel or FenceBestEffort for a fenced pod, and empty otherwise.
 	Fence string
 	// Fenced is true once the pod is being stopped because its lease expired. No container can start after that.
 	Fenced bool
 	// Containers has the newest instance of each container.
 	Containers []ContainerRecord
-	// Changes counts the changes of the pod's state, so a newer State has a higher value. Older supervisors always report 0.
+	// Changes counts the changes of the pod's state, so a newer State has a higher value.
 	Changes int64
 }
 

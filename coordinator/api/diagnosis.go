@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/dispatch"
@@ -81,9 +80,6 @@ func (s *podService) fetchHistories(
 	defer cancel()
 	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			if strings.HasSuffix(e.GetMessage(), "not built yet") { // this is how older agents respond to a request that they don't know
-				return ErrUnsupported
-			}
 			return fromAgentError(e)
 		}
 		if a.GetHistory() == nil {
@@ -107,8 +103,6 @@ func (s *podService) fetchHistories(
 		return nil, "it has no session", nil
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Sprintf("it did not respond within %s", historyTimeout), nil
-	case errors.Is(err, ErrUnsupported):
-		return nil, "the request is not supported by its version", nil
 	}
 	return nil, err.Error(), nil
 }

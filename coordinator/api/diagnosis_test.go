@@ -55,7 +55,7 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	}
 
 	for why, answer := range map[string]*agentv1.AnswerError{
-		"not supported":       {Reason: "INTERNAL", Message: "question <nil>: not built yet"},
+		"not supported":       {Reason: "UNSUPPORTED", Message: "this request is not supported"},
 		"no such pod is here": {Reason: "NOT_FOUND", Message: "no such pod is here"},
 	} {
 		w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Error{Error: answer}}}

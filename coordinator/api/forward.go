@@ -35,7 +35,7 @@ func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodSer
 	var connected atomic.Bool
 	late := time.AfterFunc(connectTimeout, func() {
 		if !connected.Load() {
-			cancel(status.Errorf(codes.Unavailable, "node %s did not connect within %v: its agent may need an upgrade", p.Node(), connectTimeout))
+			cancel(status.Errorf(codes.Unavailable, "node %s did not connect within %v", p.Node(), connectTimeout))
 		}
 	})
 	defer late.Stop()

@@ -132,7 +132,7 @@ func (s *imageService) ask(
 		return nil, invalid("node", "required")
 	case !ok:
 		return nil, fmt.Errorf("node %s: %w", node, store.ErrNotFound)
-	case info.Images != spec.ImagesRun: // this case includes agents whose version does not support image requests
+	case info.Images != spec.ImagesRun:
 		return nil, fmt.Errorf("images are %w: %s", ErrUnsupported, cmp.Or(info.NoImages, "its agent runs with --images "+info.Images))
 	}
 	size, done := 0, false

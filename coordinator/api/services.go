@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -40,7 +39,7 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	v, count, example := a.deps.Cache.View(), 0, ""
 	for rec := range v.All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ServiceProxy; why != spec.ServiceProxyReady {
-			this := rec.Key.Name + ": " + cmp.Or(why, "its agent needs an upgrade")
+			this := rec.Key.Name + ": " + why
 			count, example = count+1, min(cmp.Or(example, this), this)
 		}
 	}
@@ -50,19 +49,4 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
 		"there the name resolves to the pods, and clients have to dial the targetPort"
 	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)}}
-}
-
-// UpgradeServices adds defaults and cluster IPs to Services that were stored by a muster version without cluster IPs.
-func (a *API) UpgradeServices(ctx context.Context) {
-	services := a.services()
-	for rec := range a.deps.Cache.View().All(store.Services) {
-		if s := rec.Value.(*spec.Service); s.Spec.Type == "" && ctx.Err() == nil {
-			s = s.Clone()
-			spec.DefaultService(s)
-			// Ignore a conflict. It means that another request has updated the Service, and that update also allocates a cluster IP.
-			if _, err := services.write(ctx, s, rec.Revision, false); err != nil && !errors.Is(err, store.ErrConflict) {
-				a.deps.Log.Warn("service has no cluster IP until it is applied again", "service", s.Key(), "err", err)
-			}
-		}
-	}
 }

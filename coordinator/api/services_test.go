@@ -102,23 +102,12 @@ func TestRequestedValuesAreHonouredKeptAndFreed(t *testing.T) {
 	}
 }
 
-func TestOldServicesGetAnAddressAndOldAgentsCauseAWarning(t *testing.T) {
+func TestNodesWithoutServiceProxyCauseAWarning(t *testing.T) {
 	w := serve(t)
-	for name, ip := range map[string]string{"plain": "", "headless": "None"} {
-		old := &spec.Service{Meta: spec.Meta{Namespace: "default", Name: name}, Spec: spec.ServiceSpec{ClusterIP: ip}}
-		w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, old)
-	}
-	w.put(store.Key{Family: store.NodeInfo, Name: "old"}, &spec.NodeInfo{})
-	w.put(store.Key{Family: store.NodeInfo, Name: "new"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
+	w.put(store.Key{Family: store.NodeInfo, Name: "a"}, &spec.NodeInfo{ServiceProxy: "needs root"})
+	w.put(store.Key{Family: store.NodeInfo, Name: "b"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
 	s := w.restartWith("10.96.0.0/24")
-	s.UpgradeServices(t.Context())
-	for name, want := range map[string]string{"plain": "10.96.0.", "headless": "None"} {
-		r, err := s.get(t.Context(), kind.Request{Name: name})
-		if pb, _ := r.Object.(*musterv1.Service); !strings.HasPrefix(pb.GetSpec().GetClusterIp(), want) {
-			t.Errorf("%s: %v, %v", name, pb, err)
-		}
-	}
-	if r, err := applyService(t, s, "web", "", "", 0); !strings.Contains(fmt.Sprint(r.GetWarnings()), "1 of 2 nodes (old: its agent") {
+	if r, err := applyService(t, s, "web", "", "", 0); !strings.Contains(fmt.Sprint(r.GetWarnings()), "1 of 2 nodes (a: needs root)") {
 		t.Errorf("warnings %q, %v", r.GetWarnings(), err)
 	}
 }

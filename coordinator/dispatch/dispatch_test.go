@@ -272,9 +272,7 @@ func TestASessionEndsWhenTheNodesCertificateIsRevoked(t *testing.T) {
 func TestChangedNodeInfoIsStored(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
-	if !a.recv().GetWelcome().GetTakesFacts() {
-		t.Fatal("the welcome does not set takes_facts")
-	}
+	a.recv()
 	a.full()
 	a.send(&agentv1.ConnectRequest{
 		Message: &agentv1.ConnectRequest_Info{Info: &musterv1.NodeInfo{Address: "127.0.0.1", CannotStart: "no space left"}},

@@ -33,7 +33,7 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 		if !ok {
 			continue
 		}
-		if b, _, ok := store.Get[*spec.Binding](v, k); ok && (b.DataDirID == "" || b.DataDirID == s.dataDirID) {
+		if b, _, ok := store.Get[*spec.Binding](v, k); ok && b.DataDirID == s.dataDirID {
 			old[bindingID{b.UID, epoch}] = k
 		}
 	}

@@ -40,7 +40,7 @@ func (w *world) restored(pending bool) {
 	w.put(restore.Key, &spec.Blob{Data: text})
 }
 
-func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {
+func (w *world) hello(number, generation int64) *agent {
 	w.t.Helper()
 	stream, err := w.client.Connect(w.t.Context())
 	if err != nil {
@@ -49,7 +49,7 @@ func (w *world) hello(number, generation int64, listsLocalPods bool) *agent {
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
 		Node: "node-1", DataDirId: "i", BootId: "b", Session: number, Version: "0.1.0", Info: &musterv1.NodeInfo{Address: "127.0.0.1"},
-		Generation: generation, SaysHoldings: listsLocalPods,
+		Generation: generation,
 	}}})
 	return a
 }
@@ -58,7 +58,7 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	w := serve(t)
 	kept, lost := w.bind("kept", "node-1"), w.bind("lost", "node-1")
 	w.afterRestore()
-	a := w.hello(1, 0, true)
+	a := w.hello(1, 0)
 	if !a.recv().GetWelcome().GetAskLocalPods() {
 		t.Fatal("the agent is not asked for its local pods")
 	}
@@ -73,7 +73,7 @@ func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || d.GetAssignments()[0].GetEpoch() != lost || d.GetSpareOthers() {
 		t.Errorf("delta %v, want the unconfirmed pod at epoch %d", d, lost)
 	}
-	if w.hello(2, 0, true).recv().GetWelcome().GetAskLocalPods() {
+	if w.hello(2, 0).recv().GetWelcome().GetAskLocalPods() {
 		t.Error("local pods are still requested after the restore window")
 	}
 }
@@ -89,27 +89,15 @@ func TestAgentRetainsDataUntilTheRestoreWindowEnds(t *testing.T) {
 	w.bind("db", "node-1")
 	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "db"}),
 		&spec.Binding{UID: "uid-db", Node: "node-1", Class: spec.Fenced, Cause: spec.CauseRestored})
-	a := w.hello(1, 0, false)
+	a := w.hello(1, 0)
 	a.recv()
+	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_LocalPods{LocalPods: &agentv1.LocalPods{}}})
 	if set := a.full(); !set.GetRetainData() || len(set.GetAssignments()) != 1 || !set.GetAssignments()[0].GetRestored() {
 		t.Fatalf("set %v, want retain_data and a restored pod", set)
 	}
 	w.restored(false)
 	if d := a.recv().GetAssignments(); d == nil || d.GetRetainData() {
 		t.Errorf("delta %v, want one without retain_data", d)
-	}
-}
-
-func TestRestoreWindowAssignsNothingToAgentWithoutLocalPodList(t *testing.T) {
-	w := serve(t)
-	w.bind("kept", "node-1")
-	w.afterRestore()
-	a := w.hello(1, 0, false)
-	if a.recv().GetWelcome().GetAskLocalPods() {
-		t.Fatal("local pods are requested from an agent that cannot list them")
-	}
-	if set := a.full(); len(set.GetAssignments()) != 0 {
-		t.Errorf("set %v, want none", set)
 	}
 }
 
@@ -125,7 +113,7 @@ func TestUnexpectedMessageInsteadOfLocalPodsEndsSession(t *testing.T) {
 				m.GetLocalPods().Pods[i] = &agentv1.LocalPod{}
 			}
 		}
-		a := w.hello(time.Now().UnixNano(), 0, true)
+		a := w.hello(time.Now().UnixNano(), 0)
 		a.recv()
 		a.send(m)
 		if _, err := a.stream.Recv(); status.Code(err) != codes.InvalidArgument {
@@ -137,10 +125,10 @@ func TestUnexpectedMessageInsteadOfLocalPodsEndsSession(t *testing.T) {
 func TestAgentOfNewerGenerationIsRejected(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.Generation = 1
-	if _, err := w.hello(1, 1000, true).stream.Recv(); status.Code(err) != codes.FailedPrecondition {
+	if _, err := w.hello(1, 1000).stream.Recv(); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("got %v, want FailedPrecondition", err)
 	}
-	if w.hello(2, 1, true).recv().GetWelcome() == nil {
+	if w.hello(2, 1).recv().GetWelcome() == nil {
 		t.Error("an agent of the current generation is refused")
 	}
 }

@@ -172,12 +172,11 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return err
 	}
 	ask := false
-	if d.deps.Restored != nil && hello.GetSaysHoldings() {
+	if d.deps.Restored != nil {
 		_, ask = d.deps.Restored.Pending(d.deps.Cache.View())
 	}
 	welcome := &agentv1.Welcome{
-		AskLocalPods: ask, TakesFacts: true, SupportsImages: true,
-		Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
+		AskLocalPods: ask, Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, GossipSeeds: d.cfg.GossipSeeds(),
 		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * reconnectDelayPerNode),

@@ -7,7 +7,7 @@ import (
 
 // BoundToOther reports whether the pod was bound to an agent other than the one with the given data directory.
 func (p *Pod) BoundToOther(dataDirID string) bool {
-	return p.Binding != nil && p.Binding.DataDirID != "" && p.Binding.DataDirID != dataDirID
+	return p.Binding != nil && p.Binding.DataDirID != dataDirID
 }
 
 // Orphaned reports whether the pod may still be running under a previous agent of its node. A node gets a new agent when, for

@@ -55,6 +55,7 @@ func BenchmarkPass(b *testing.B) {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint("d", i), UID: fmt.Sprint("d", i), Generation: 1}}
 		d.Spec.Replicas = pods / deployments
 		d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
+		spec.DefaultDeployment(d)
 		put(store.Key{Family: store.Deployments, Namespace: "default", Name: d.Name}, d)
 	}
 	settle()

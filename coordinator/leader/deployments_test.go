@@ -14,11 +14,13 @@ import (
 
 // deployment returns a Deployment with one container that runs the given command.
 func (w *world) deployment(replicas int32, command string) *spec.Deployment {
-	return &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
+	d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
 		Replicas: replicas, Template: spec.PodTemplate{
 			Labels: map[string]string{"app": "web"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{command}}}},
 		},
 	}}
+	spec.DefaultDeployment(d)
+	return d
 }
 
 // simulateAgents simulates the agents for some rounds. They report terminating pods as stopped and all others as ready.
@@ -110,6 +112,7 @@ func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 			d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: name, UID: name, Generation: 1}}
 			d.Spec.Replicas = replicas
 			d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
+			spec.DefaultDeployment(d)
 			w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: name}, d)
 			pass(400 * time.Millisecond)
 		}

@@ -293,6 +293,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d", Generation: 1}}
 		d.Spec.Replicas, d.Spec.Template.Labels = 2, map[string]string{"app": "web"}
 		d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
+		spec.DefaultDeployment(d)
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, d)
 		time.Sleep(10 * time.Second)
 		countPasses := func(during time.Duration) int64 {
@@ -626,6 +627,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 				Labels: map[string]string{"app": "web"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
 			},
 		}}
+		spec.DefaultDeployment(d)
 		key := store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}
 		w.put(key, d)
 		time.Sleep(time.Second)

@@ -38,7 +38,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 			return nil
 		}
 		return &store.Txn{If: []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}}, Then: []store.Write{{Key: store.StopKey(name)}}}
-	case p.Stopped() && p.RunsOnce() && p.Started(): // mark the pod as Failed here, because older agents do not
+	case p.Stopped() && p.RunsOnce() && p.Started(): // the pod must not run again, whatever phase its agent has reported
 		return new(failTxn(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
 		// Keep the status, so that the pod keeps its restart counts on the next node.

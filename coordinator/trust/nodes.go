@@ -39,7 +39,7 @@ func NodeOf(k store.Key) (node string, ok bool) {
 // nodeRecord determines which certificates of a node are revoked. It is stored under the key "node.NAME".
 //
 // Each node certificate contains a series number, and is revoked if that number is lower than Series. Series increases when the
-// node joins or is deleted. A node that joined with an older version of muster may have no record. Its number is then 0.
+// node joins or is deleted.
 type nodeRecord struct {
 	Series int64 `json:"series"`
 	// Expires is the time by which all certificates of a deleted node will have expired. It is zero while a node with this name exists.

@@ -126,8 +126,6 @@ func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 		{"the next boot after a restart of the coordinator", here, with(func(l *Incarnation) { l.Boot = "c" }), 0, nil},
 		{"another boot while the previous one renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
 		{"another boot of a machine without an id", Incarnation{"i", "b", "d", ""}, Incarnation{"i", "c", "d", ""}, MinRebootTime, ErrNameTaken},
-		{"an upgrade from an agent without a directory ID", Incarnation{DataDirID: "i", Boot: "b"}, here, time.Second, nil},
-		{"a downgrade", here, Incarnation{DataDirID: "i", Boot: "b"}, time.Second, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			const now = 200 * time.Second

@@ -1,7 +1,6 @@
 package kind
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -23,7 +22,7 @@ var Service = declare(declaration[*spec.Service, *musterv1.Service]{
 	admitUpdate: spec.InheritAllocations,
 	columns: []column[*musterv1.Service]{
 		nameColumn[*musterv1.Service](),
-		{"TYPE", always, func(s *musterv1.Service) string { return cmp.Or(s.GetSpec().GetType(), spec.ServiceClusterIP) }},
+		{"TYPE", always, func(s *musterv1.Service) string { return s.GetSpec().GetType() }},
 		{"CLUSTER-IP", always, func(s *musterv1.Service) string { return display.OrNone(s.GetSpec().GetClusterIp()) }},
 		{"EXTERNAL-IP", always, externalAddress},
 		{"PORT(S)", always, servicePorts},

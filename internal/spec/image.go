@@ -86,9 +86,8 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults clears the pull policy and the termination message settings if they have their default values. Older versions of
-// muster did not store these fields. Storing the defaults would change the TemplateHash of an unchanged manifest after an
-// upgrade.
+// clearDefaults clears the pull policy and the termination message settings if they have their default values. A manifest that
+// spells out a default then has the same TemplateHash as one that omits it.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""

@@ -13,7 +13,7 @@ func TestDefaultPullPolicyFollowsTheTag(t *testing.T) {
 	}
 }
 
-func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
+func TestExplicitDefaultsChangeNeitherTheTemplateHashNorAPod(t *testing.T) {
 	stored := &Pod{Spec: PodSpec{RestartPolicy: RestartAlways, Containers: []Container{{Image: "nginx"}}}}
 	p := stored.Clone()
 	c := &p.Spec.Containers[0]
@@ -22,12 +22,12 @@ func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
 	if got, want := TemplateHash(&PodTemplate{Spec: p.Spec}), "740tqzj7z"; got != want {
 		t.Errorf("template hash %s, was %s: Deployments would roll", got, want)
 	}
-	c.ImagePullPolicy, p.Spec.ImagePullSecrets = PullNever, []string{"login"}
 	if found := ValidatePodUpdate(stored, p); len(found) != 0 {
-		t.Errorf("setting fields that older versions dropped: %v", found)
+		t.Errorf("spelling out the defaults: %v", found)
 	}
-	if found := ValidatePodUpdate(p, stored); len(found) != 2 {
-		t.Errorf("changing those fields again: %v, want 2 errors", found)
+	c.ImagePullPolicy, p.Spec.ImagePullSecrets = PullNever, []string{"login"}
+	if found := ValidatePodUpdate(stored, p); len(found) != 2 {
+		t.Errorf("setting other values: %v, want 2 errors", found)
 	}
 }
 

@@ -60,8 +60,7 @@ type NodeInfo struct {
 	PodNet string
 	// Network is NetworkHostGW if the node is part of the cluster-wide pod network. Otherwise it is NetworkNone or empty.
 	Network string
-	// ServiceProxy is ServiceProxyReady, or the reason why the cluster IPs of Services do not work on the node. Older agents
-	// leave it empty.
+	// ServiceProxy is ServiceProxyReady, or the reason why the cluster IPs of Services do not work on the node.
 	ServiceProxy string
 	BootID       string
 	// DataDirID is an ID that is generated when the agent's data directory is created.
@@ -146,9 +145,9 @@ type Binding struct {
 	Class FailoverClass
 	// Cause is CauseScheduled, CauseRestored, or the ID of the failover that moved the pod to this node.
 	Cause string
-	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID. Older versions left it empty.
+	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID.
 	DataDirID string
-	// Owner is the UID of the pod's owner, if it has one. Older versions left it empty.
+	// Owner is the UID of the pod's owner, if it has one.
 	Owner string
 }
 

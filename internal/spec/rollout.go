@@ -89,30 +89,17 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 }
 
 // Bounds converts maxSurge and maxUnavailable to numbers of pods. If both are 0 in a rolling update, Bounds allows one
-// unavailable pod, as Kubernetes does. This lets the update proceed.
+// unavailable pod, as Kubernetes does. This lets the update proceed. The defaults must have been applied to s.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
 	}
-	surge = cmp.Or(s.Strategy.MaxSurge, &DefaultSurge).Of(s.Replicas, true)
-	unavailable = cmp.Or(s.Strategy.MaxUnavailable, &DefaultUnavailable).Of(s.Replicas, false)
+	surge = s.Strategy.MaxSurge.Of(s.Replicas, true)
+	unavailable = s.Strategy.MaxUnavailable.Of(s.Replicas, false)
 	if surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
 	return surge, min(unavailable, s.Replicas)
-}
-
-// HistoryLimit returns RevisionHistoryLimit or its default.
-func (s *DeploymentSpec) HistoryLimit() int {
-	if s.RevisionHistoryLimit == nil {
-		return DefaultRevisionHistoryLimit
-	}
-	return int(*s.RevisionHistoryLimit)
-}
-
-// Deadline returns ProgressDeadline or its default.
-func (s *DeploymentSpec) Deadline() time.Duration {
-	return cmp.Or(s.ProgressDeadline, DefaultProgressDeadline)
 }
 
 // DeploymentRevision records a current or past template of a Deployment.

@@ -45,8 +45,7 @@ type ServiceSpec struct {
 	ClusterIP string
 	// PublishNotReady treats unready and terminating pods as ready endpoints.
 	PublishNotReady bool
-	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName. It is empty in records that were written before
-	// muster supported virtual addresses.
+	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName.
 	Type string
 	// ExternalName is used if Type is ServiceExternalName. The Service is then a DNS alias for this host name.
 	ExternalName string

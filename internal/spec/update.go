@@ -60,12 +60,6 @@ var kubernetesNames = map[string]string{
 	"Selector.Labels":                 "matchLabels", "Selector.Expressions": "matchExpressions",
 }
 
-// settable lists the pod fields that an update may change from unset to set. The new values take effect when a container next starts.
-//
-// This exception exists because older versions of muster did not store these fields. Without it, applying an unchanged manifest
-// after an upgrade would fail.
-var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
-
 // pathOf returns the Kubernetes path of a field in the struct type t. The parameter "at" is the path of the struct.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, renamed := kubernetesNames[t.Name()+"."+field]
@@ -132,9 +126,7 @@ func (d *changes) compare(at string, a, b reflect.Value) {
 			return
 		}
 		for i := range a.NumField() {
-			if name := a.Type().Field(i).Name; !slices.Contains(settable, name) || !a.Field(i).IsZero() {
-				d.compare(pathOf(at, a.Type(), name), a.Field(i), b.Field(i))
-			}
+			d.compare(pathOf(at, a.Type(), a.Type().Field(i).Name), a.Field(i), b.Field(i))
 		}
 	case reflect.Pointer:
 		if a.IsNil() != b.IsNil() {

@@ -26,10 +26,7 @@ func RestartPermitsFromProto(pb *agentv1.RestartPermits) ([]spec.RestartPermit, 
 	}
 	all := make([]spec.RestartPermit, 0, len(pb.GetPods()))
 	for _, g := range pb.GetPods() {
-		after := spec.DefaultRestartLimit().ReleaseAfter
-		if g.GetReleaseAfter() != nil {
-			after = g.GetReleaseAfter().AsDuration()
-		}
+		after := g.GetReleaseAfter().AsDuration()
 		if after < time.Second || after > 24*time.Hour {
 			return nil, fmt.Errorf("release_after: %v, must be 1s to 24h", after)
 		}

@@ -28,8 +28,7 @@ func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
 	return spec.NetworkNode{Node: pb.GetNode(), Address: address, PodCIDR: cidr}, nil
 }
 
-// NamedServiceToProto converts the route of a Service to a message for agents. Older agents, which do not support virtual
-// addresses, ignore the Spec field of the message.
+// NamedServiceToProto converts the route of a Service to a message for agents.
 func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
 	policy := map[bool]string{true: spec.TrafficLocal}
 	pb := &agentv1.NamedService{
@@ -50,8 +49,7 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 	return pb
 }
 
-// NamedServiceFromProto is the inverse of NamedServiceToProto. Older coordinators do not set the Spec field of the message. Such
-// a Service is treated as headless.
+// NamedServiceFromProto is the inverse of NamedServiceToProto.
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
 	r := &spec.ServiceRoute{

@@ -72,9 +72,8 @@ func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image
 		return nil, nil
 	case r.noImages != "":
 		return nil, fmt.Errorf("image: %w: %s", container.ErrUnsupported, r.noImages)
-	case p.sup.Version < supervisor.ImageVersion, r.needsUserNamespaces() && !p.rec.UserNamespace:
-		return nil, fmt.Errorf("image: %w: the pod was created by an older agent or with other settings: delete or move it",
-			container.ErrUnsupported)
+	case r.needsUserNamespaces() && !p.rec.UserNamespace:
+		return nil, fmt.Errorf("image: %w: the pod was created with other settings: delete or move it", container.ErrUnsupported)
 	case c.UID < 0 || c.GID < 0:
 		return nil, fmt.Errorf("image: user %d, group %d: want at least 0", c.UID, c.GID)
 	}

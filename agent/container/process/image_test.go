@@ -19,7 +19,6 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/imagetest"
-	"github.com/musterhq/muster/agent/supervisor"
 )
 
 func openStore(t *testing.T, dir string) *image.Store {
@@ -171,20 +170,6 @@ func TestImageIsRefusedInAPodWithoutItsUserNamespace(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, nil, func(c *process.Config) { c.UserNamespaces = true })
 	b.needs("full")
-	if _, err := b.trySh("true"); !errors.Is(err, container.ErrUnsupported) {
-		t.Errorf("got %v, want ErrUnsupported", err)
-	}
-}
-
-func TestImageIsRefusedUnderAnOlderSupervisor(t *testing.T) {
-	t.Parallel()
-	b := newImageFixture(t, userNamespace)
-	record, store := b.supervisor(), b.Images().(process.ImageStore)
-	record.Version = supervisor.ImageVersion - 1
-	if err := errors.Join(b.Close(), record.Write(filepath.Join(b.dir, "pods", b.ref.UID+"-7", supervisor.SupervisorFile))); err != nil {
-		t.Fatal(err)
-	}
-	b.Runtime = start(t, b.dir, func(c *process.Config) { c.Images = store })
 	if _, err := b.trySh("true"); !errors.Is(err, container.ErrUnsupported) {
 		t.Errorf("got %v, want ErrUnsupported", err)
 	}

@@ -173,8 +173,7 @@ func install(bin string, binary []byte) (string, error) {
 	return path, removeUnusedBinaries(bin, path)
 }
 
-// removeUnusedBinaries removes the supervisor binaries that no process is running, but always keeps the current binary. It also
-// removes files named "new-*", which are incomplete copies that older agents left behind.
+// removeUnusedBinaries removes the supervisor binaries that no process is running, but always keeps the current binary.
 func removeUnusedBinaries(bin, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {
@@ -183,7 +182,7 @@ func removeUnusedBinaries(bin, current string) error {
 	var used map[string]bool
 	for _, e := range entries {
 		path := filepath.Join(bin, e.Name())
-		if path == current || !strings.HasPrefix(e.Name(), "supervisor-") && !strings.HasPrefix(e.Name(), "new-") {
+		if path == current || !strings.HasPrefix(e.Name(), "supervisor-") {
 			continue
 		}
 		if used == nil {

@@ -139,16 +139,11 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	return p.cached, nil
 }
 
-// changed caches the pod state that the supervisor sends after each change. Older versions of the supervisor send an empty state.
-// In that case, the cache is only marked as outdated.
+// changed caches the pod state that the supervisor sends after each change.
 func (p *pod) changed(st supervisor.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.watched = true
-	if st.Changes == 0 {
-		p.invalidations++
-		return
-	}
 	p.cacheLocked(&st)
 }
 
@@ -178,13 +173,9 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the pod's cached state as stale until State.Changes reaches change. If change is 0, it invalidates the cached
-// state instead, because older supervisors always report 0.
+// expectChange marks the pod's cached state as stale until State.Changes reaches change.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if change == 0 {
-		p.invalidations++
-	}
 	p.latestChange = max(p.latestChange, change)
 }

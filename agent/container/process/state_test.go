@@ -50,8 +50,6 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 	want(cacheMiss, "the watch has ended")
 	p.changed(state(4, 2))
 	want(2, "watched again")
-	p.changed(supervisor.State{})
-	want(cacheMiss, "an older supervisor reported a change")
 }
 
 func TestWaitingForRemovalHonorsContext(t *testing.T) {

@@ -79,7 +79,7 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 		if err := k.handle.LinkSetUp(outer); err != nil {
 			return false, fmt.Errorf("set link %s up: %w", name, err)
 		}
-		return true, network.InNamespace(pod, func() error { return routeViaNode(own) }) // older agent versions did not set this route
+		return true, nil
 	default: // the setup did not finish, or the address has changed
 		if err := k.handle.LinkDel(outer); err != nil {
 			return false, fmt.Errorf("delete link %s: %w", name, err)

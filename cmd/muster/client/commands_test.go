@@ -99,7 +99,7 @@ func aCluster() *fake {
 	}}
 	f.status = &musterv1.GetStatusResponse{
 		Version: "0.1.0", ClusterId: "c1", Leader: "coordinator-1", Revision: 42,
-		Nodes: map[string]int32{"Ready": 1, "Lost": 1}, Pods: map[string]int32{"Running": 3},
+		Nodes: map[string]int32{"Ready": 1, "Lost": 1}, Pods: map[string]int32{"Running": 3}, PodStates: map[string]int32{"Running": 3},
 		Frozen: true, FrozenReason: "2 of 2 nodes are silent", Writable: true, LeaseTtl: seconds(5),
 		Warnings: []string{"the disk is nearly full"},
 	}

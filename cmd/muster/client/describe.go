@@ -73,7 +73,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.pod(object, probes)
 		if object.GetNode() == "" && object.GetMeta().GetDeleteTime() == nil {
 			fits, err := c.Placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.namespace, Name: t.name})
-			if err != nil && !isCode(err, codes.NotFound) && !isCode(err, codes.Unimplemented) {
+			if err != nil && !isCode(err, codes.NotFound) {
 				return "", err
 			}
 			d.fits(fits.GetNodes())
@@ -84,7 +84,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 			return "", err
 		}
 		used, err := c.Usage.ListNodeUsages(ctx, &musterv1.ListNodeUsagesRequest{Name: t.name})
-		if err != nil && !isCode(err, codes.Unimplemented) {
+		if err != nil {
 			return "", err
 		}
 		var late *musterv1.ProbeLateness

@@ -135,6 +135,7 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterProbeServiceServer(s, f)
 	musterv1.RegisterClusterServiceServer(s, f)
 	musterv1.RegisterUsageServiceServer(s, f)
+	musterv1.RegisterPlacementServiceServer(s, placementServer{})
 	f.wg.Go(func() { _ = s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); f.wg.Wait() })
 	return clientconfig.Context{Name: "test", Server: l.Addr().String(), CA: string(caPEM), Certificate: string(certPEM), Key: string(keyPEM)}
@@ -907,4 +908,13 @@ func webPod(name, node string, ready bool) *musterv1.Pod {
 			}},
 		},
 	}
+}
+
+// placementServer explains pods with an empty list of nodes.
+type placementServer struct {
+	musterv1.UnimplementedPlacementServiceServer
+}
+
+func (placementServer) ExplainPod(context.Context, *musterv1.ExplainPodRequest) (*musterv1.ExplainPodResponse, error) {
+	return &musterv1.ExplainPodResponse{}, nil
 }

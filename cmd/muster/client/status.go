@@ -44,15 +44,11 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if s.GetFrozen() {
 		failover = fmt.Sprintf(`FROZEN: %s (if the nodes are really down, run "muster resume")`, s.GetFrozenReason())
 	}
-	pods := s.GetPodStates()
-	if len(pods) == 0 {
-		pods = s.GetPods() // older coordinators count pods only by phase
-	}
 	rows := [][2]string{
 		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},
 		{"leader", leader},
 		{"nodes", counts(s.GetNodes())},
-		{"pods", counts(pods)},
+		{"pods", counts(s.GetPodStates())},
 		{"probes", counts(s.GetProbes())},
 		{"failover", failover},
 		{"lease", s.GetLeaseTtl().AsDuration().String()},

@@ -19,6 +19,7 @@ func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, P
 func startRollout(replicas int32, s spec.Strategy) *world {
 	w := &world{d: deployment(replicas, "a")}
 	w.d.Spec.Strategy = s
+	spec.DefaultDeployment(w.d)
 	w.step()
 	w.allReady()
 	w.step()
@@ -238,7 +239,7 @@ func TestATemplateWithPodsIsNotForgotten(t *testing.T) {
 	}
 }
 
-func TestTemplateWithLegacyHashKeepsItsPods(t *testing.T) {
+func TestTemplateStoredUnderAnotherHashKeepsItsPods(t *testing.T) {
 	w := startRollout(2, spec.Strategy{})
 	w.command("a")
 	for i := range w.pods {

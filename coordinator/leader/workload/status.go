@@ -104,7 +104,7 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 		on.Reason, on.Message = reasonUpdated, fmt.Sprintf("Deployment %q is progressing.", r.Name)
 		st.ProgressTime = r.Now
 	}
-	due := st.ProgressTime.Add(r.Spec.Deadline())
+	due := st.ProgressTime.Add(r.Spec.ProgressDeadline)
 	if due.After(r.Now) {
 		r.recheck(due)
 		return on

@@ -332,7 +332,7 @@ func (r *rollout) updateHistory() {
 		if used[h.Hash] {
 			continue
 		}
-		if kept++; kept > r.Spec.HistoryLimit() {
+		if kept++; kept > int(*r.Spec.RevisionHistoryLimit) {
 			r.out.Forget = append(r.out.Forget, h)
 		}
 	}

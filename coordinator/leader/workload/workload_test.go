@@ -16,13 +16,15 @@ import (
 var now = time.Unix(1000, 0)
 
 func deployment(replicas int32, command string) *spec.Deployment {
-	return &spec.Deployment{
+	d := &spec.Deployment{
 		Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d1", Generation: 1},
 		Spec: spec.DeploymentSpec{Replicas: replicas, Template: spec.PodTemplate{
 			Labels: map[string]string{"app": "web"},
 			Spec:   spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{command}}}},
 		}},
 	}
+	spec.DefaultDeployment(d)
+	return d
 }
 
 // world simulates a Deployment by applying decisions to a list of pods. A deleted pod stays in the list, marked as terminating,

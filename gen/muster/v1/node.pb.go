@@ -318,7 +318,7 @@ type NodeInfo struct {
 	// The full references of up to 16 images whose pull failed recently because the disk was full.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
 	// The value is "ready" if the virtual addresses and node ports of Services work on the node. Otherwise it explains
-	// why they do not work. Older agents leave it empty.
+	// why they do not work.
 	ServiceProxy string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
 	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
 	// with hostNetwork. Running pods are not moved.

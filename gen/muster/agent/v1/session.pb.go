@@ -438,7 +438,7 @@ type ConnectRequest_LocalPods struct {
 }
 
 type ConnectRequest_Info struct {
-	// Updated node info. It is sent only if Welcome.takes_facts is set.
+	// Updated node info.
 	Info *v1.NodeInfo `protobuf:"bytes,41,opt,name=info,proto3,oneof"`
 }
 
@@ -598,8 +598,6 @@ type Hello struct {
 	// The highest Welcome.generation that the agent has seen, or 0. The generation increases with every restore from a
 	// snapshot. A coordinator with a lower generation has outdated data, and rejects the session.
 	Generation int64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Whether the agent supports the LocalPods message.
-	SaysHoldings bool `protobuf:"varint,8,opt,name=says_holdings,json=saysHoldings,proto3" json:"says_holdings,omitempty"`
 	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
@@ -686,13 +684,6 @@ func (x *Hello) GetGeneration() int64 {
 		return x.Generation
 	}
 	return 0
-}
-
-func (x *Hello) GetSaysHoldings() bool {
-	if x != nil {
-		return x.SaysHoldings
-	}
-	return false
 }
 
 func (x *Hello) GetDirectory() string {
@@ -1548,13 +1539,8 @@ type Welcome struct {
 	AskLocalPods bool `protobuf:"varint,9,opt,name=ask_local_pods,json=askLocalPods,proto3" json:"ask_local_pods,omitempty"`
 	// The longest time that the agent sleeps while it cannot reach a coordinator. It grows with the number of nodes.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
-	// If true, the agent may send NodeInfo again when they change.
-	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
-	// Whether the coordinator supports container images. An older coordinator does not know the value "run" in
-	// NodeInfo.images, and treats it as "refuse".
-	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Welcome) Reset() {
@@ -1655,20 +1641,6 @@ func (x *Welcome) GetMaxReconnectDelay() *durationpb.Duration {
 		return x.MaxReconnectDelay
 	}
 	return nil
-}
-
-func (x *Welcome) GetTakesFacts() bool {
-	if x != nil {
-		return x.TakesFacts
-	}
-	return false
-}
-
-func (x *Welcome) GetSupportsImages() bool {
-	if x != nil {
-		return x.SupportsImages
-	}
-	return false
 }
 
 // Assignments lists the pods that a node must run.
@@ -1985,8 +1957,7 @@ type RestartPermit struct {
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Limiting bool `protobuf:"varint,5,opt,name=limiting,proto3" json:"limiting,omitempty"`
 	// How long the agent waits before it performs a deferred restart without permission. This applies only while the
-	// agent is disconnected. It then restarts one pod per Deployment in each such interval. The range is 1s to 24h, and
-	// the default is 10min.
+	// agent is disconnected. It then restarts one pod per Deployment in each such interval. The range is 1s to 24h.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2577,7 +2548,7 @@ type NamedService struct {
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// The ports to use when connecting directly to the pods. There are at most 100, in the same order as in the Service.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The Service's spec without selector and target ports. Older coordinators that do not support cluster IPs leave it unset.
+	// The Service's spec without selector and target ports.
 	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The number of pods that are left out of the endpoint list because their nodes are unreachable.
 	Unreachable   int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
@@ -4768,7 +4739,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x12\n" +
 	"\x04live\x18\x03 \x01(\bR\x04live\x12\x14\n" +
-	"\x05final\x18\x04 \x01(\bR\x05final\"\xae\x02\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\"\x89\x02\n" +
 	"\x05Hello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\vdata_dir_id\x18\x02 \x01(\tR\tdataDirId\x12\x17\n" +
@@ -4778,8 +4749,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04info\x18\x06 \x01(\v2\x13.muster.v1.NodeInfoR\x04info\x12\x1e\n" +
 	"\n" +
 	"generation\x18\a \x01(\x03R\n" +
-	"generation\x12#\n" +
-	"\rsays_holdings\x18\b \x01(\bR\fsaysHoldings\x12\x1c\n" +
+	"generation\x12\x1c\n" +
 	"\tdirectory\x18\t \x01(\tR\tdirectory\x12\x18\n" +
 	"\amachine\x18\n" +
 	" \x01(\tR\amachine\"`\n" +
@@ -4840,7 +4810,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fStandbyImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bimage_id\x18\x02 \x01(\tR\aimageId\x12%\n" +
-	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xed\x03\n" +
+	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xa3\x03\n" +
 	"\aWelcome\x12\x18\n" +
 	"\agrantor\x18\x01 \x01(\tR\agrantor\x126\n" +
 	"\tlease_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bleaseTtl\x12:\n" +
@@ -4857,10 +4827,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12$\n" +
 	"\x0eask_local_pods\x18\t \x01(\bR\faskLocalPods\x12I\n" +
 	"\x13max_reconnect_delay\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12\x1f\n" +
-	"\vtakes_facts\x18) \x01(\bR\n" +
-	"takesFacts\x12'\n" +
-	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\x87\x02\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\"\x87\x02\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
