@@ -151,6 +151,9 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		if errors.Is(err, store.ErrTooNew) {
 			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
 		}
+		if errors.Is(err, version.ErrTooOld) {
+			return &RepairError{err, "start it on an etcd without keys below /muster/"}
+		}
 		if errors.Is(err, store.ErrDamaged) {
 			return withRestoreHint(err, c.cfg.Etcd != nil)
 		}

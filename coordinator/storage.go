@@ -79,7 +79,7 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		return err
 	}
 	r.onExit(r.closeStore)
-	if err := checkKey(ctx, r.db, r.secretKey); err != nil {
+	if err := cmp.Or(trust.CheckFormat(ctx, r.db), checkKey(ctx, r.db, r.secretKey)); err != nil {
 		return err
 	}
 	if used, _, err := r.db.List(ctx, store.Config); err == nil && len(used) > 0 && r.secretKey.New() {
@@ -103,6 +103,10 @@ func (r *run) openStore() (err error) {
 		}
 		r.onExit(r.closeStore)
 		r.store = r.db
+	}
+	// The data directory's format says nothing about a store that was copied into it, or that another coordinator has just created.
+	if err := trust.CheckFormat(r.starting, r.store); err != nil {
+		return err
 	}
 	return saveKey(r.starting, r.store, r.secretKey)
 }

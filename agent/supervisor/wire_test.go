@@ -6,6 +6,8 @@ import (
 	"encoding/hex"
 	"errors"
 	"io"
+	"net"
+	"os"
 	"reflect"
 	"slices"
 	"testing"
@@ -61,6 +63,35 @@ func TestUnknownFieldsAreSkipped(t *testing.T) {
 	var r ExecReply
 	if err := unmarshal(b, &r); err != nil || r.ExitCode != 7 {
 		t.Errorf("got %+v, %v", r, err)
+	}
+}
+
+func TestSupervisorOfAnUnsupportedVersionIsRefused(t *testing.T) {
+	for _, version := range []byte{2, Version + 3} {
+		c := Client{Dir: t.TempDir()}
+		dir, err := os.Open(c.Dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := net.Listen("unix", fdPath(int(dir.Fd()))+"/"+SocketFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() {
+			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+				readFrame(conn)
+				conn.Write([]byte{0, 0, 0, 0, version, msgChanged})
+				conn.Close()
+			}
+		}()
+		if _, err := c.State(t.Context()); !errors.Is(err, ErrVersion) {
+			t.Errorf("State of version %d: %v", version, err)
+		}
+		if err := c.Watch(t.Context(), func(State) { t.Errorf("a state of version %d was read", version) }); !errors.Is(err, ErrVersion) {
+			t.Errorf("Watch of version %d: %v", version, err)
+		}
+		l.Close()
+		dir.Close()
 	}
 }
 

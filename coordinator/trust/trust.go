@@ -30,6 +30,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
 )
 
 // Certificate lifetimes. Coordinators and nodes renew their certificates after two thirds of the lifetime.
@@ -77,6 +78,27 @@ type caRecord struct {
 	Certificate []byte `json:"certificate"`
 	Key         []byte `json:"key"`
 	Gossip      []byte `json:"gossip"`
+	// Format is the format of the whole store. It is part of this record, because every cluster writes this record first.
+	Format int `json:"format"`
+}
+
+// storeFormat is the format of stores that this build reads and writes. Format 1 has no number in its caRecord.
+const storeFormat = 2
+
+// CheckFormat returns version.ErrTooOld or store.ErrTooNew if the store has another format. It writes nothing, so call it before the
+// first write. An empty store passes. So does a damaged CA record, which Open reports.
+func CheckFormat(ctx context.Context, s Store) error {
+	rec, err := s.Get(ctx, caKey)
+	var r caRecord
+	switch blob, ok := rec.Value.(*spec.Blob); {
+	case err != nil && !errors.Is(err, store.ErrNotFound):
+		return fmt.Errorf("read the store's format: %w", err)
+	case !ok || json.Unmarshal(blob.Data, &r) != nil || r.Format == storeFormat:
+		return nil
+	case r.Format < storeFormat:
+		return fmt.Errorf("the store was %w", version.ErrTooOld)
+	}
+	return fmt.Errorf("the store was %w (format %d, this one knows %d)", store.ErrTooNew, r.Format, storeFormat)
 }
 
 // Open loads the cluster's CA from the store, and creates the CA if there is none. Concurrent callers get the same CA. If the
@@ -123,7 +145,7 @@ func (a *Authority) create(ctx context.Context) error {
 	}
 	gossip := make([]byte, gossipKeyBytes)
 	_, _ = rand.Read(gossip) // never fails
-	data, err := json.Marshal(caRecord{der, keyDER, gossip})
+	data, err := json.Marshal(caRecord{der, keyDER, gossip, storeFormat})
 	if err != nil {
 		return err
 	}

@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/version"
 )
 
 // Kind is the type of server that owns a data directory.
@@ -37,8 +38,8 @@ const (
 	Dev         Kind = "dev"
 )
 
-// Format is the newest format of data directories that this build understands.
-const Format = 1
+// Format is the format of data directories that this build reads and writes. It covers all files in them, including the embedded store.
+const Format = 2
 
 // markerFile is the file that marks a directory as a data directory, and names the server that owns it.
 const markerFile = "muster.json"
@@ -73,7 +74,7 @@ type marker struct {
 // other servers pass "".
 //
 // Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, belongs to a
-// different server, or was written by a newer version of muster. Errors are single lines suitable for users.
+// different server, or has another Format. In the last two cases, it changes no file. Errors are single lines suitable for users.
 func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if dir == "" {
 		return nil, errors.New("no data directory: pass --data-dir DIR")
@@ -149,6 +150,8 @@ func (d *Dir) checkMarker(kind Kind, name string) error {
 	case m.Format > Format:
 		return fmt.Errorf("data directory %s was written by a newer muster (format %d, this one knows %d): use that version",
 			d.path, m.Format, Format)
+	case m.Format < Format:
+		return fmt.Errorf("data directory %s was %w: give each server a new --data-dir", d.path, version.ErrTooOld)
 	case m.Kind != kind:
 		return fmt.Errorf("data directory %s belongs to muster %s, not %s: choose another with --data-dir", d.path, m.Kind, kind)
 	case m.Name != name:

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/musterhq/muster/internal/version"
 )
 
 func lock(t *testing.T, dir string, kind Kind, name string) *Dir {
@@ -109,6 +111,30 @@ func TestLockRejectsForeignOrInvalidDirectory(t *testing.T) {
 	}
 	if pid, err := Holder(used); pid != 0 || err != nil {
 		t.Errorf("a refused Lock still holds: %d, %v", pid, err)
+	}
+}
+
+func TestDirectoryOfFormat1IsRefusedAndUnchanged(t *testing.T) {
+	for _, kind := range []Kind{Agent, Coordinator, Dev} {
+		dir := t.TempDir()
+		want := map[string]string{"muster.json": `{"format":1,"kind":"` + string(kind) + `"}`, "lock": "", "pid": "1", "addresses.json": "{}"}
+		for name, text := range want {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := Lock(dir, kind, ""); !errors.Is(err, version.ErrTooOld) {
+			t.Errorf("%s: got %v, want ErrTooOld", kind, err)
+		}
+		entries, err := os.ReadDir(dir)
+		if err != nil || len(entries) != len(want) {
+			t.Errorf("%s: the directory has %v, %v", kind, entries, err)
+		}
+		for name, text := range want {
+			if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != text {
+				t.Errorf("%s: %s became %q, %v", kind, name, got, err)
+			}
+		}
 	}
 }
 

@@ -21,10 +21,12 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/version"
 )
 
-// Format is the version that this build writes, and the newest that it reads.
-const Format = 1
+// Format is the version that this build reads and writes. It covers the encoding of the records too.
+const Format = 2
 
 const (
 	magic = "muster snapshot\n"
@@ -208,7 +210,7 @@ func (w *Writer) Close() error {
 }
 
 // Read verifies the checksum of a file and then passes each record to the callback, which may be nil. A record is valid only
-// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
+// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged, ErrFormat or version.ErrTooOld.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -257,7 +259,9 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 	if !bytes.Equal(sum.Sum(nil), s.SHA256[:]) {
 		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
-	if format := binary.BigEndian.Uint32(head[len(magic):]); format != Format {
+	if format := binary.BigEndian.Uint32(head[len(magic):]); format < Format {
+		return nil, fmt.Errorf("the snapshot was %w", version.ErrTooOld)
+	} else if format > Format {
 		return nil, fmt.Errorf("%w: format %d, but this version supports %d", ErrFormat, format, Format)
 	}
 	s.Format = Format

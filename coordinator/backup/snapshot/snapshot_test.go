@@ -109,7 +109,7 @@ func withChecksum(b []byte) []byte {
 	return append(slices.Clone(b), sum[:]...)
 }
 
-func TestUnknownFormatVersionIsRejected(t *testing.T) {
+func TestNewerFormatIsRejected(t *testing.T) {
 	b := file(t, head, some)
 	b = b[:len(b)-sha256.Size]
 	binary.BigEndian.PutUint32(b[len(magic):], Format+1)
